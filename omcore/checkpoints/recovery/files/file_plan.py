@@ -19,7 +19,7 @@ from omcore.checkpoints.recovery.files import locks
 from omcore.checkpoints.recovery.files.file_places import Places
 from omcore.checkpoints.recovery.files.inodes import is_same_inode, untouched
 from omcore.checkpoints.recovery.files.nearby_plan import NearbyFiles
-from omcore.checkpoints.recovery.files.open_files import writers
+from omcore.checkpoints.recovery.files.open_files import writers, written_unseen
 from omcore.checkpoints.recovery.files.plan_types import Restart, Step
 from omcore.checkpoints.recovery.files.saved_files import (
     Node,
@@ -69,12 +69,10 @@ class Planner:
         busy = {} if restart.running else writers(self.now(file.path) for file in saved.files if file.use != "reads")
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
-        exchanged = {self.now(one.file.path): one.file for one in steps if one.action in ("replace", "remove")}
-        inputs = (path for path, file in exchanged.items() if file.use == "reads" and not restart.running)
-        for path, writer in writers(inputs).items():
-            self._refuse_writer(exchanged[path], writer)
-        if restart.rested and not restart.put_back:
-            steps = [step for step in steps if self._spares_others(step)]
+        if not restart.put_back:
+            steps = [step for step in steps if not self._has_rested(step, mounts) or self._spares_others(step)]
+        elif not restart.running:
+            self._check_writers(steps)
         steps += self._closed_files(steps)
         self._check_numbers(steps)
         for path in saved.sockets:
@@ -260,6 +258,26 @@ class Planner:
         if writer:
             text = f"Process {writer} has {clean(file.path, 200)} open for writing."
             raise Refused(text, self._restart.after("End that process"))
+
+    def _check_writers(self, steps: list[Step]) -> None:
+        """Refuse to exchange a file under a program that writes it, also through this node's file server."""
+        exchanged = {self.now(step.file.path): step for step in steps if step.action in ("replace", "remove")}
+        for path, writer in writers(exchanged).items():
+            self._refuse_writer(exchanged[path].file, writer)
+        for path in written_unseen(exchanged):
+            if not (self._restart.images and self.fits(exchanged[path])):
+                text = f"Another program, perhaps a job on another node, has {clean(path, 200)} open for writing."
+                raise Refused(text, self._restart.after("Wait until it has closed that"))
+
+    def _has_rested(self, step: Step, mounts: NetworkMounts) -> bool:
+        """Return whether the job was not running when a step's file changed last."""
+        restart, now = self._restart, self.now(step.file.path)
+        if restart.rested or step.action not in ("replace", "remove"):
+            return restart.rested
+        if restart.running or not restart.images or step.file.path in restart.undone:  # `fits` needs the images
+            return False
+        info = os.stat(now)
+        return restart.is_after_loss(min(info.st_mtime_ns, info.st_ctime_ns), bool(mounts.kind_at(now)))
 
     def _spares_others(self, step: Step) -> bool:
         """Return False for a step that truncates what others appended; refuse one that undoes their other changes."""

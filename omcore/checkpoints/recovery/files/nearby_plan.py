@@ -28,7 +28,6 @@ from omcore.types import replace
 How = Literal["been deleted", "been renamed", "grown", "been written", "been made"]
 _HOWS: tuple[How, ...] = ("been deleted", "been renamed", "grown", "been written", "been made")
 _SLACK_NS = 10**9  # the times of files come from a coarse clock
-_SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock
 _PASSING = re.compile(
     r"/__pycache__(/|$)|/\.omview-(images-|undo)|/(link_remap\.\d+(\.[0-9a-f]{12})*|\.nfs[0-9a-f]{24})$"
 )
@@ -176,7 +175,7 @@ class NearbyFiles:
         for path in sorted({*islice(in_and_below("", saved.searched), 2 * MOST_NAMES), *saved.sizes} - old):
             with contextlib.suppress(OSError):
                 info, born = os.lstat(path), born_ns(path)
-                if born > restart.lost_ns + (_SERVER_AHEAD_NS if mounts.kind_at(path) else 0):
+                if restart.is_after_loss(born, bool(mounts.kind_at(path))):
                     continue
                 is_new = saved.all_names or born >= restart.at_ns - _SLACK_NS
                 is_written = not stat.S_ISDIR(info.st_mode) and info.st_mtime_ns >= restart.at_ns

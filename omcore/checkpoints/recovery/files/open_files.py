@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
+import signal
 import stat
 from collections.abc import Container, Iterable, Iterator
 from itertools import islice
@@ -13,6 +15,7 @@ import msgspec
 
 from omcore.capture import saved_streams
 from omcore.capture.criu_images import read_relay
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.temp_files import run_lock
 from omcore.capture.temp_files.home_search import PLACES, RUN, leased_by, place_of
 from omcore.checkpoints.recovery.files import locks
@@ -395,6 +398,24 @@ def writers(paths: Iterable[str], beside: Iterable[int] = (), mapped: bool = Tru
                     if one.path in wanted and os.stat(one.path).st_ino == one.inode:
                         found[one.path] = pid
     return found
+
+
+def written_unseen(paths: Iterable[str]) -> Iterator[str]:
+    """Yield those of the user's files on local disks that anybody has open for writing, even a hidden process.
+
+    The kernel refuses a read lease on them.  That can make another program's open() fail, so ask only before a change.
+    """
+    mounts = NetworkMounts()
+    for path in (path for path in paths if not mounts.kind_at(path) and os.path.isfile(path)):
+        try:
+            with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as file:
+                fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # SIGIO would end us
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        except BlockingIOError:
+            yield path
+        except OSError:  # it is another user's, or its file system has no leases
+            continue
 
 
 def _descriptors(pid: int, only: set[str] | None = None) -> Iterator[tuple[str, Use]]:

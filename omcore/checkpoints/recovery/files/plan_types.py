@@ -10,6 +10,7 @@ from omcore.checkpoints.recovery.files.executor import Name
 from omcore.checkpoints.recovery.files.saved_files import Saved
 
 Action = Literal["rename", "make", "create", "cut", "replace", "remove", "rmdir", "chmod"]
+_SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock
 
 
 class Step(NamedTuple):
@@ -59,6 +60,10 @@ class Restart(msgspec.Struct, frozen=True):
         """Return the command that tries again, with the options given so far and this one."""
         given = {"--as-is": self.as_is, "--put-back": self.put_back}
         return " ".join((self.command, *(word for word, said in given.items() if said or word == option)))
+
+    def is_after_loss(self, stamp_ns: int, on_network: bool) -> bool:
+        """Return whether a file's time shows that the job cannot have caused it."""
+        return stamp_ns > self.lost_ns + _SERVER_AHEAD_NS * on_network
 
     def after(self, step: str) -> str:
         """Return the hint to try again after this step."""

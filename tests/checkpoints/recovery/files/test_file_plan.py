@@ -11,7 +11,7 @@ import pytest
 
 from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.saved_files import Numbers
-from tests.checkpoints.recovery.files.kit import STRANGER, as_root, tree
+from tests.checkpoints.recovery.files.kit import STRANGER, as_root, moment, tree
 
 
 def mode_of(path):
@@ -155,6 +155,29 @@ def test_no_file_is_put_back_under_a_program_that_writes_it(files, use, holds):
         other.communicate(b"\n")
     files.roll_back(put_back=True)
     assert tree(files.work) == {"db": "old"}
+
+
+@pytest.mark.parametrize("use", ["reads", "writes"])
+def test_no_file_is_put_back_under_a_writer_that_proc_does_not_show(files, use):
+    files.write("db", "old")
+    files.checkpoint(**{use: "db"})
+    with files.write("db", "new").open("a"):  # this process is not among `files.pids`
+        assert files.refusal(put_back=True).startswith("Another program, perhaps a job on another node, has db open")
+    files.roll_back(put_back=True)
+    assert tree(files.work) == {"db": "old"}
+
+
+def test_an_output_that_has_changed_after_the_job_was_lost_is_put_back_only_on_request(files):
+    files.write("out", "old")
+    files.checkpoint(writes="out")
+    files.write("out", "the job's")
+    lost_ns = moment()
+    files.roll_back(lost_ns=lost_ns)
+    files.roll_back(lost_ns=lost_ns)  # our own change is nobody else's
+    files.write("out", "a newer result")
+    assert files.refusal(lost_ns=lost_ns, as_is=True).startswith("Another program has changed out,")
+    files.roll_back(lost_ns=lost_ns, put_back=True)
+    assert tree(files.work) == {"out": "old"}
 
 
 def test_what_others_wrote_while_a_job_was_saved_is_spared(files):
