@@ -341,7 +341,7 @@ def _differs(file: NeededFile, root: str) -> Check | None:
         text = f"{name} cannot be {'written' if file.inode else 'read'} here: permission denied"
         return Check.refusal("file_missing" if s is None else "file_mode", text, _GROUPS)
     if s is None and file.path.endswith(DELETED):
-        text = f"It has {name} open, a file that now has only another name"
+        text = f"It has a file in {clean(os.path.dirname(file.path), 200)} open that now has only another name"
         return Check.refusal("file_missing", text, "It can move when it has closed that.")
     if s is None:
         return Check.refusal("file_missing", f"{name} is not here", hint)

@@ -40,6 +40,7 @@ from omcore.runtime.handlers import Handlers
 from omcore.shim.protocol import Scratch
 from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, PlaceTable, replace
 
+_NOT_HERE = "The job is starting, has just moved, or has ended."
 SYSTEM_V_S = 2.0
 EXAMINE_AGAIN_S = 10.0
 HELD_BACK_S = 60.0
@@ -144,7 +145,7 @@ class Preflight:
         parting, leavers = self._parting(job), self._leavers.get(job)
         try:
             if not pid:
-                raise NotMovable("The job has ended, or has just moved.", code=NOT_RUNNING)
+                raise NotMovable(_NOT_HERE, code=NOT_RUNNING)
             owner = self._jobs.records.owner(job)
             if copy is not None and copy.part is not None:
                 seen = copy.part.seen()
@@ -261,7 +262,7 @@ class Preflight:
         job, tcp = question.job, question.tcp
         copy = self._jobs.copies.get(job)
         if copy is None or copy.record is None or copy.record.authority != asker:
-            raise NotMovable("The job has ended, or has just moved.", code=NOT_RUNNING)
+            raise NotMovable(_NOT_HERE, code=NOT_RUNNING)
         await copy.started()  # its first output can be quicker than that
         looked = await self._look(job, checked_tcp(tcp) if tcp else "", bool(question.since), question.may_stream)
         load = self._jobs.host.runnable(copy.root_pid()) / self._context.sample.cores
