@@ -71,10 +71,12 @@ def examine(
     `worker` means that the tree would leave its job as a worker, with the `relayed` sockets relayed and the shared
     memory `regions` paged.  `rootless` applies the limits of an ordinary user's pod to a tree outside of one.
     """
-    found = _Examination(root_pid, glance, worker, regions).run(rootless)
+    found = None
+    with contextlib.suppress(OSError):  # a process may end between two readings; the next look omits it
+        found = _Examination(root_pid, glance, worker, regions).run(rootless)
     # A program that changes its descriptors between two readings can seem to have an obstacle.
-    refused = any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds)
-    found = _Examination(root_pid, glance, worker, regions).run(rootless) if refused else found
+    if found is None or any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds):
+        found = _Examination(root_pid, glance, worker, regions).run(rootless)
     if found.worker:
         found.sockets = relayed_sockets.marked(found.sockets, relayed)
     return found

@@ -37,7 +37,7 @@ def judge(
     `tcp` is what the move would do with connections to the outside: "refuse" (they forbid it), "close" or "keep" them.
     """
     if not findings.alive:
-        return Movable.NO, (Check.refusal("gone", f"{named(findings)} has ended"),)
+        return Movable.NO, (Check.refusal("gone", f"{named(findings) if findings.name else 'it'} has ended"),)
     held = inventory(findings, tcp, ghost_limit_bytes)
     rows: dict[tuple[str, ...], tuple[Row, list[Holding]]] = {}
     for key in sorted(held, key=lambda key: _PLACES.get(key, len(ROWS))):

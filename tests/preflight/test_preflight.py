@@ -108,6 +108,17 @@ def test_a_process_that_is_gone() -> None:
     assert checks[0].code == "gone"
 
 
+def test_a_process_that_ends_amid_its_examination(monkeypatch) -> None:
+    with subprocess.Popen(["sleep", "60"]) as process:
+
+        def read_late(found, pids):
+            process.kill(), process.wait()
+            return Path(f"/proc/{pids[0]}/mountinfo").read_bytes()
+
+        monkeypatch.setattr(findings.unopened_paths, "add_watched", read_late)
+        assert [(one.code, one.text) for one in judge(examine(process.pid))[1]] == [("gone", "it has ended")]
+
+
 def test_a_listener_may_move_and_says_so(start: Start) -> None:
     pid = start("s = socket.create_server(('127.0.0.1', 0));" + WAIT)
     found = examine(pid)
