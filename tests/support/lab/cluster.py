@@ -31,7 +31,7 @@ if sys.argv[3:]:
     script, log = open(sys.argv[0]), open(sys.argv[3], "w")
     mapped = mmap.mmap(script.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
 number = 0
-while not os.path.exists(sys.argv[1]):
+while number < 10 or not os.path.exists(sys.argv[1]):
     print(number, flush=True)
     if number % 10 == 0:
         print("e", number, file=sys.stderr, flush=True)
@@ -39,7 +39,7 @@ while not os.path.exists(sys.argv[1]):
     time.sleep(0.005)
 sys.exit(int(sys.argv[2]))
 """
-"""Counts until a file appears, so that no test depends on how fast the machine is.
+"""Counts to ten, and on until a file appears, so that no test depends on how fast the machine is.
 
 With a third argument it holds that file open for writing, and its script open and mapped.
 """
