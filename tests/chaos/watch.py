@@ -155,7 +155,7 @@ def _calls_for_its_shim(pid: int) -> bool:
     """Whether it is inside an injected system call: traced, with the signal mask that `Agent` sets."""
     with suppress(OSError), open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
         status = file.read()
-        return "TracerPid:\t0\n" not in status and "SigBlk:\tfffffffffffbfeef\n" in status
+        return "TracerPid:\t0\n" not in status and "SigBlk:\tfffffffffffbfeff\n" in status
     return False
 
 
@@ -169,8 +169,10 @@ def _about_to_stop(pid: int) -> bool:
     """Whether it obeys SIGSTOP or SIGKILL before it runs a step of its own: so a restore ends on a busy machine."""
     pending, began_ns = 0, _cpu_ns(pid)
     # A stopped process that its tracer lets go is woken, with no signal pending, and stops again when it gets a core.
-    while _stat(pid).state == "R" and _cpu_ns(pid) - began_ns < _TO_STOP_NS:
+    while (now := _stat(pid)).state == "R" and _cpu_ns(pid) - began_ns < _TO_STOP_NS:
         time.sleep(0.001)
+    if now.state in "Tt":  # a later look might meet the next injected call
+        return True
     with suppress(OSError), open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
         for line in file:
             if line.startswith(("SigPnd:", "ShdPnd:")):
