@@ -39,6 +39,10 @@ class _Known(msgspec.Struct):
     asking: asyncio.Task[None] | None = None
 
 
+def _key(node: NodeId, where: Where) -> tuple[NodeId, str, Actor | None, bool]:
+    return node, where.directory, where.actor, where.starts
+
+
 class FileReach:
     """Keeps the places of recent directories on other nodes.  They only guide a choice: each start and move proves."""
 
@@ -71,10 +75,14 @@ class FileReach:
         """Return the nodes that cannot give the job its files, each with the reason."""
         if closed := {node: no for node in self._context.others() if (no := self._disks.why_closed(node))}:
             return closed
-        nodes = self.doubtful() if where.files in BY_PLACES else ()
-        known = {node: self._renewed(node, where) for node in nodes}
+        if where.files not in BY_PLACES:
+            return {}
+        known = {node: self._renewed(node, where) for node in self.doubtful()}
         if asking := [one.asking for one in known.values() if one.asking]:
             await asyncio.wait(asking, timeout=PATIENCE_S)
+        for info in self._context.cluster.infos.values():  # of one that is late, the last answer holds
+            if not info.live_tmp and info.id not in known and (last := self._known.get(_key(info.id, where))):
+                known[info.id] = last
         return {node: one.placement.refusal for node, one in known.items() if one.placement and one.placement.refusal}
 
     def remark(self, refusals: dict[NodeId, Check]) -> str:
@@ -89,7 +97,7 @@ class FileReach:
     def _renewed(self, node: NodeId, where: Where) -> _Known:
         if len(self._known) >= _MOST_KNOWN:
             del self._known[next(iter(self._known))]
-        known = self._known.setdefault((node, where.directory, where.actor, where.starts), _Known())
+        known = self._known.setdefault(_key(node, where), _Known())
         if known.asking is None and known.until <= self._context.now():
             known.asking = self._context.spawn(self._ask(node, where, known))
         return known

@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from tests.support.lab.home_site import Site
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
 
@@ -40,6 +41,12 @@ def say(whole):
     whole.end_jobs()
 
 
+def state_of(cluster, name):
+    return next(
+        one["state"] for one in json.loads(cluster.omview("node1", "nodes", "--json").stdout) if one["name"] == name
+    )
+
+
 def nodes(cluster):
     return {job["node"] for job in cluster.jobs().values() if job["state"] == "running"}
 
@@ -61,6 +68,15 @@ def test_the_queue_passes_by_a_node_that_cannot_have_the_files_and_says_so(say, 
     assert "node3 is passed by" in say("echo true | omview run --each -")
     assert "No node that it may use can take it" in say("! omview run -d -q --on node3 -- true")
     assert say("omview run -q --on node3 -- uname -n", where=whole.shared) == "node3"
+
+
+@pytest.mark.long
+def test_it_is_passed_by_also_while_it_is_late(say, whole):
+    assert "node3 is passed by" in say("echo true | omview run --each -")
+    with Site(whole, whole.shared).paused("node3"):
+        eventually(lambda: state_of(whole, "node3") != "up")
+        assert "node3 is passed by" in say("echo true | omview run --each -")
+    eventually(lambda: state_of(whole, "node3") == "up")
 
 
 def test_best_and_a_drain_pass_it_by_too(say, whole):
