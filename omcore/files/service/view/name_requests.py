@@ -209,7 +209,7 @@ class NameRequests:
 
     async def statfs(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
-        if node.frozen is not None or stat.S_ISFIFO(node.facts.mode):  # home may no longer have those
+        if node.frozen is not None or stat.S_ISFIFO(node.facts.mode):  # those can live here without a file at home
             node = self._nodes.by_number[call.mount.top]
         return struct.pack("<5Q3I28x", *(await self._link.ask(node.volume, wire.Space(node.place()))).numbers)
 
