@@ -3,7 +3,6 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-print-directory
-PYTHON ?= python3
 # The account for generated tests. Make's own default is the assembler.
 AS :=
 BIN := .venv/bin
@@ -27,7 +26,7 @@ help: ## List the everyday targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 	@echo "The longer suites and the other benchmarks are in docs/design/testing.md."
 
-venv: $(STAMP) ## Build the virtual environment .venv
+venv: $(STAMP) ## Build the virtual environment .venv; PYTHON=/path/to/python chooses its Python
 
 $(STAMP): pyproject.toml tools/setup/venv.sh
 	@PYTHON="$(PYTHON)" bash tools/setup/venv.sh

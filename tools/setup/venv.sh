@@ -1,12 +1,28 @@
 #!/usr/bin/env bash
 # Build .venv with the project and its tools; needs nothing but Python 3.15+ and, as root, apt.
 set -eu
-python=${PYTHON:-python3}
 fail() { echo "omview: $1" >&2; echo "  hint: $2" >&2; exit 1; }
+is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; }
 
-command -v "$python" >/dev/null || fail "there is no $python here" "uv python install 3.15; make venv PYTHON=python3.15"
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' ||
-    fail "$("$python" -V) is too old: omview needs Python 3.15 or newer" "make venv PYTHON=/path/to/python3.15"
+# Each is run, also those further down the PATH: pyenv has a script of each name, which fails unless its version is chosen.
+find_python() {
+    local candidate
+    while read -r candidate; do
+        if is_new_enough "$candidate" </dev/null; then
+            echo "$candidate"
+            return
+        fi
+    done < <(type -aP python3.15 python3)
+    return 1
+}
+
+if [ -n "${PYTHON:-}" ]; then
+    python=$PYTHON
+    is_new_enough "$python" || fail "$python is not Python 3.15 or newer" "make venv PYTHON=/path/to/python3.15"
+else
+    python=$(find_python) ||
+        fail "omview needs Python 3.15 or newer, and the PATH has none" "uv python install 3.15, or: make venv PYTHON=/path/to/python3.15"
+fi
 
 if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
     version=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
