@@ -8,12 +8,9 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tools.checks.guards import guards
+from tools.checks.guards import ATTACK_CASES
 
 TESTS = Path(__file__).parent
-WANTED = sorted(range(1, 45))
-IN_LIBZMQ = {2, 4}
-"""CURVE itself refuses these: no line of ours can be taken out."""
 
 
 def places() -> dict[int, list[str]]:
@@ -29,15 +26,7 @@ def places() -> dict[int, list[str]]:
 
 def test_every_case_is_tried() -> None:
     found = places()
-    assert [case for case in WANTED if case not in found] == []
-
-
-def test_every_case_has_a_guard_that_can_be_taken_out() -> None:
-    assert {case for guard in guards() for case in guard.cases} == set(WANTED) - IN_LIBZMQ
-    for guard in guards():
-        source = (TESTS.parent / guard.file).read_text()
-        assert guard.take in source, f"tests/guards.toml: {guard.name}"
-        compile(source.replace(guard.take, guard.put), guard.file, "exec")  # or any test would fail without it
+    assert [case for case in ATTACK_CASES if case not in found] == []
 
 
 def test_the_security_page_names_tests_that_exist() -> None:

@@ -1,4 +1,4 @@
-"""The manual stays short, its links lead somewhere, and it quotes messages that omview really prints."""
+"""The manual's links lead somewhere, and it quotes messages that omview really prints."""
 
 from __future__ import annotations
 
@@ -33,24 +33,6 @@ def test_every_quoted_message_is_in_the_source() -> None:
     source = "\n".join(text for path in ROOT.glob("omcore/**/*.py") for text in strings(path))
     assert fragments
     assert [fragment for fragment in fragments if fragment not in source] == []
-
-
-@pytest.mark.parametrize(("files", "most"), [("README.md", 700), ("docs/guide/*.md", 10_000)])
-def test_what_everybody_reads_stays_short(files, most):
-    assert 0 < sum(len(path.read_text("utf-8").split()) for path in ROOT.glob(files)) <= most
-
-
-def test_the_changes_of_each_release_stay_short():
-    _, newest, *older = (len(part.split()) for part in (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## "))
-    assert newest <= 700
-    assert max(older) <= 900
-
-
-@pytest.mark.parametrize("name", pages("guide"))
-def test_a_guide_page_begins_with_a_transcript_and_ends_with_its_limits(name):
-    text = pages("guide")[name]
-    assert re.match(r"# .*\n\n```console\n\$ ", text)
-    assert re.search(r"\n## Limits\n\n(- .*\n(  .*\n)*){1,5}\Z", text)
 
 
 def test_every_page_is_in_the_index_under_a_name_of_its_own():

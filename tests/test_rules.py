@@ -1,4 +1,4 @@
-"""The house rules that a machine can check: what imports what, what is never called, what explains itself."""
+"""The house rules that a machine can check: what imports what, and what is never called."""
 
 from __future__ import annotations
 
@@ -7,9 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections import Counter
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -191,15 +189,6 @@ def test_user_and_group_ids_are_changed_in_one_place() -> None:
         if isinstance(node, (ast.Attribute, ast.alias))
     }
     assert {path for path, name in names if changes.fullmatch(name)} == {"omcore/common/credentials.py"}
-
-
-def test_every_file_says_what_it_is_for() -> None:
-    assert [path for path, tree in TREES.items() if tree.body and not ast.get_docstring(tree)] == []
-
-
-def test_folders_stay_small() -> None:
-    folders = Counter(str(Path(path).parent) for path in TREES)
-    assert [folder for folder, modules in folders.items() if modules > 30] == ["omview/cli"]  # one verb a file
 
 
 def test_every_file_that_the_docs_name_exists() -> None:

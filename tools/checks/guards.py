@@ -21,6 +21,9 @@ ROOT = Path(__file__).parents[2]
 TEST_S = 90  # above the tests' own waits, so that they fail by themselves and tidy up
 RUN_S = 600
 AT_ONCE = 2
+ATTACK_CASES = range(1, 45)
+IN_LIBZMQ = {2, 4}
+"""CURVE itself refuses these attack cases: no line of ours can be taken out."""
 
 
 class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,6 +40,26 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def guards() -> list[Guard]:
     """Read the table."""
     return msgspec.toml.decode((ROOT / "tests/guards.toml").read_bytes(), type=dict[str, list[Guard]])["guard"]
+
+
+def faults_of_table(table: list[Guard]) -> Iterator[str]:
+    """Yield each way in which the table no longer fits the sources or the attack cases."""
+    guarded = {case for guard in table for case in guard.cases}
+    wanted = set(ATTACK_CASES) - IN_LIBZMQ
+    for case in sorted(wanted - guarded):
+        yield f"attack case {case} has no guard"
+    for case in sorted(guarded - wanted):
+        yield f"attack case {case} cannot have a guard"
+    for guard in table:
+        path = ROOT / guard.file
+        source = path.read_text() if path.exists() else ""
+        if guard.take not in source:
+            yield f"{guard.name}: it is not in {guard.file} any more"
+            continue
+        try:
+            compile(source.replace(guard.take, guard.put), guard.file, "exec")
+        except SyntaxError as error:  # any test would fail then
+            yield f"{guard.name}: without it {guard.file} is not Python: {error.msg}"
 
 
 def outcome(copy: Path, tests: str) -> str:
@@ -62,8 +85,6 @@ def complaint(copy: Path, guard: Guard) -> str:
     """Return why this guard is not guarded; "" if its tests pass with it and fail without."""
     path = copy / guard.file
     source = path.read_text()
-    if guard.take not in source:
-        return f"it is not in {guard.file} any more"
     if (before := untouched(copy, guard.tests)) != "passed":
         return f"not tried, its tests count as {before} with it in place"
     try:
@@ -98,7 +119,11 @@ def try_in_copy(waiting: Iterator[Guard]) -> int:
 
 def main(words: list[str]) -> int:
     """Try the chosen guards; 0 if the loss of each was noticed."""
-    chosen = [guard for guard in guards() if not words or any(word in guard.name for word in words)]
+    table = guards()
+    if faults := list(faults_of_table(table)):
+        print("tests/guards.toml is out of date:", *faults, sep="\n  ")
+        return 1
+    chosen = [guard for guard in table if not words or any(word in guard.name for word in words)]
     with ThreadPoolExecutor(AT_ONCE) as pool:
         noticed = len(chosen) - sum(pool.map(try_in_copy, [iter(chosen)] * AT_ONCE))
     print(f"The loss of {noticed} of {len(chosen)} guards was noticed.")
