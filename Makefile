@@ -90,7 +90,7 @@ bench: venv criu ## Measure the numbers the project promises, beside the last re
 	@bash tools/setup/apt.sh htop
 	@$(BIN)/python -m tools.bench promises
 
-# What moves cost, beside the same moves with bare CRIU: freeze, lazy, ten at once, a shim
+# What moves cost, beside the same moves with bare CRIU: freeze, ten at once, a shim
 bench-migrate: venv apt criu
 	@bash tools/setup/apt.sh g++ python3-numpy libopenblas0-pthread
 	@$(BIN)/python -m tools.bench migrate

@@ -58,7 +58,6 @@ def test_control_groups_are_located_in_one_module() -> None:
     assert_only_in(
         r'"cgroup2"|"0::',
         "omcore/host/linux/cgroups.py",
-        "omcore/host/linux/freezer.py",  # only asks whether version 2 is mounted
     )
 
 

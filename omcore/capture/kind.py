@@ -45,8 +45,8 @@ class ProcessTree:
     clock: Clock  # in `save`, `load` and `before_resume`
     last_copy: bool  # in `before_restore`: to refuse the restore would lose the job
 
-    def __init__(self, root: int, rootless: bool, frozen: bool, tasks: Sequence[Task] = (), **known: Any) -> None:
-        self.root, self.rootless, self.frozen = root, rootless, frozen
+    def __init__(self, root: int, rootless: bool, tasks: Sequence[Task] = (), **known: Any) -> None:
+        self.root, self.rootless = root, rootless
         self.tasks = list(tasks)
         self.living = [task.pid for task in tasks if not task.ended]
         vars(self).update(known)

@@ -25,7 +25,6 @@ class SavedFacts(msgspec.Struct, frozen=True):
     outsider: bool = False  # a part or an adopted program that has just left its host
     orphans: bool = False  # its root takes in daemons
     streamed: bool = False  # its memory is in no image
-    lazy: bool = False
     beside_original: bool = False  # the copy is restored while its original exists
     last: int = 0  # the PID that was given out last
     family: SavedFamily | UnsetType | None = UNSET  # None: it is no part

@@ -84,14 +84,12 @@ class CarriedState:
         self,
         root: int = 0,
         rootless: bool = False,
-        frozen: bool = False,
         verify: bool = False,
         whole: WholeJob | None = None,
         adopted: bool = False,
     ) -> None:
         self.root = root
         self.rootless = rootless
-        self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
         self.memory = CarriedMemory(rootless)
         self._original = Original(rootless, verify)
         self.reports = stop_reports.StopReports()
@@ -113,7 +111,7 @@ class CarriedState:
 
         def save_memory(tree: ProcessTree) -> None:
             mapped = original.mappings(tree.tasks)
-            memory.save(tree.images, tree.saved, mapped, tree.frozen)
+            memory.save(tree.images, tree.saved, mapped)
             library_numbers.ENTRY.write(tree.saved, library_numbers.look(mapped))
 
         return [
@@ -148,7 +146,7 @@ class CarriedState:
             self._calls,
             SingleAction(StateKind.prepare_images, inotify.prepare_images),
             SingleAction(StateKind.fix_images, lambda tree: stops.drop_continue(tree.images)),
-            SingleAction(StateKind.fix_images, lambda tree: alarms.keep(tree.images, tree.living, tree.frozen)),
+            SingleAction(StateKind.fix_images, lambda tree: alarms.keep(tree.images, tree.living)),
             SingleAction(StateKind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
             self._settings,
             SingleAction(StateKind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
@@ -174,7 +172,7 @@ class CarriedState:
         ]
 
     def _run(self, step: Callable[[StateKind, ProcessTree], None], **known: Any) -> None:
-        tree = ProcessTree(self.root, self.rootless, self.frozen, **known)
+        tree = ProcessTree(self.root, self.rootless, **known)
         for kind in self._kinds:
             getattr(kind, step.__name__)(tree)
 
@@ -185,7 +183,7 @@ class CarriedState:
 
         def of(kind: StateKind) -> Repair:
             def action() -> None:
-                tree = ProcessTree(self.root, self.rootless, self.frozen, clock=clock() if clock else None)
+                tree = ProcessTree(self.root, self.rootless, clock=clock() if clock else None)
                 getattr(kind, step.__name__)(tree)
 
             return f"its {kind.name}", action
@@ -274,7 +272,6 @@ class CarriedState:
             "stopped": 0,
             "orphans": pod_processes.has_orphans(found, self.root) and _is_subreaper(images, self.root),
             "tcp": "",
-            "lazy": False,
             "connections": [],
         }
         with ExitStack() as until_saved:
@@ -376,7 +373,7 @@ def _prepare_deleted_files(tree: ProcessTree) -> None:
 
 
 def _hold_for_questions(tree: ProcessTree) -> None:
-    calls_inside.keep_held(() if tree.frozen else tree.living, tree.until_saved)
+    calls_inside.keep_held(tree.living, tree.until_saved)
 
 
 def _queues_of_pod(tree: ProcessTree) -> list[queues.Queue]:

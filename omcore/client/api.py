@@ -355,8 +355,8 @@ class Client:
     ) -> MoveResult:
         """Move a job to a node (name, number or "home") and wait until the move succeeds or fails.
 
-        `tcp`: "refuse" or "close" open connections.  `files`: where the job finds its files.  `lazy`: send its memory
-        after it resumes.  These three default to the job's start options.  `pace`: how memory is transferred.  `park`:
+        `tcp`: "refuse" or "close" open connections.  `files`: where the job finds its files.  `lazy`: the shortest
+        safe freeze.  These three default to the job's start options.  `pace`: how memory is transferred.  `park`:
         if the job holds file locks, store its images on the home node's disk while no copy of it exists.
         `allow_unknown`: accept resources that omview does not recognize.  `accept`: the codes of the losses that
         may occur, or `("*",)` for any.  Another loss raises an error with the code "loss".

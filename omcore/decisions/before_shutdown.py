@@ -6,9 +6,8 @@ from collections.abc import Container
 
 from omcore.types import NO_CHOICE, MoveChoice, MovePlan
 
-WAYS = (MoveChoice(lazy=False), MoveChoice(lazy=False, tcp="close"), NO_CHOICE)
-"""Move options in the order tried: copy all memory up front, since this machine cannot serve it later; also close the
-connections, which would end anyway; use the job's own options, in case all of its memory does not fit there."""
+WAYS = (NO_CHOICE, MoveChoice(tcp="close"))
+"""Move options in the order tried: the job's own; then closing its connections, which would end anyway."""
 LEAST_FREEZE_S = 10.0
 
 

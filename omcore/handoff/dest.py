@@ -245,7 +245,7 @@ def restore_failed(p: ParticipantCore, event: RestoreFailed) -> None:
 def void(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
     """RESTORING or READY: never run the job under this epoch, but keep the images in case the source is dead.
 
-    The images of a lazy or streamed move are deleted, because they cannot be restored alone.
+    The images of a streamed move are deleted, because they cannot be restored alone.
     """
     r = p.held
     if r.part:

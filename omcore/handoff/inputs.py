@@ -180,7 +180,7 @@ class StreamSealed(msgspec.Struct, frozen=True):
     """The destination has received and verified all images and the stream's last frame; the files are on tmpfs.
 
     `locks`: the job holds file locks, so the source's copy must give them up before the restore.  `part`: the move
-    is lazy or streamed, so the images are useless without the memory of the source's copy.
+    is streamed, so the images are useless without the memory of the source's copy.
     """
 
     session: bytes
@@ -222,7 +222,7 @@ class RoundsDone(msgspec.Struct, frozen=True):
 class DumpDone(msgspec.Struct, frozen=True):
     """The tree is dumped and stopped, stdio drained and pulled back into the relay state.
 
-    `part`: most of the memory is only in the stopped copy (a lazy or streamed move), so the images alone are useless.
+    `part`: most of the memory is only in the stopped copy (a streamed move), so the images alone are useless.
     """
 
     epoch: Epoch

@@ -107,7 +107,7 @@ class Reclaim(Envelope, frozen=True, kw_only=True):
 class Status(Envelope, frozen=True, kw_only=True):
     """source -> home while SEALED, and any holder's answer to PROBE: what is held.
 
-    `dead`: a sealed source has nothing left that could resume: its copy was killed, and a lazy move leaves no images.
+    `dead`: a sealed source has nothing left that could resume: its copy was killed in a streamed move.
     """
 
     state: str

@@ -75,7 +75,7 @@ class ParticipantCore(StateMachine):
 
     @property
     def hopeless(self) -> bool:
-        """Whether a sealed source's pod died in a lazy or streamed move, whose images are useless without it."""
+        """Whether a sealed source's pod died in a streamed move, whose images are useless without it."""
         return self.copy_dead and self.record is not None and self.record.part
 
     def roles_of(self, sender: NodeId, epoch: Epoch) -> frozenset[str]:

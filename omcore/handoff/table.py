@@ -47,7 +47,7 @@ Who may crash when
 
 Timers may repeat a message, give up what nobody voted for yet, or ask.  No timer resumes, voids or deletes a copy
 after the seal.  What has no line here is ignored if it is news, and answered from the record if it is a question
-(`answers.py`).  A lazy move is one whose resume takes long: its driver says ResumeDone when the last page is there.
+(`answers.py`).
 
 Takeover (`takeover.py`): whoever runs the job (or saw it end) may make itself the authority, with J5: a journal of the
 next generation, owner itself, epoch (generation, 1).  J5 is durable before the record names the new authority; between
@@ -71,7 +71,7 @@ undo then needs the dest's VOIDED (or its NOCOPY) even after ABORT, and restores
 images are to be parked on home's disk first, the driver keeps HELD from the source until they are there: as if it were
 late; where home's disk refuses, NotParked makes the source reclaim.
 
-A streamed move leaves no whole images on either node, like a lazy one.  Its source is never killed before the commit:
+A streamed move leaves no whole images on either node.  Its source is never killed before the commit:
 on HELD it releases its locks and says KILLED, and an undo takes them again.
 """
 

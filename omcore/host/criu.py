@@ -17,7 +17,7 @@ from omcore.common.paths import find_paths
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, OTHER_FILES
 from omcore.host.private_criu import MINIMUM, dotted, prefix_command, version
-from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
+from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, TTY_FD
 
 SAME_VERSION = "Install the same version on both nodes."
 SAME_SIZE = "If another program writes it, wait until that has ended. Else have the same file on both nodes."
@@ -57,7 +57,6 @@ class Stdio(msgspec.Struct, frozen=True):
     key: str = ""  # the pty's slave: hexadecimal rdev:dev
     at_end: tuple[int, ...] = ()  # pipes that no task has open any more
     tcp: str = ""  # what the dump did with TCP connections, see `TCP`
-    lazy: bool = False  # most pages are not in the images: they come when they are asked for
 
 
 def find_criu(environ: Mapping[str, str] | None = None, private: Path | None = None) -> Criu | None:
@@ -139,24 +138,13 @@ def probe_argv(criu: Criu, unprivileged: bool) -> list[str]:
     return argv + (["--unprivileged"] if unprivileged else [])
 
 
-def dump_argv(criu: Criu, root: int, key: str, unprivileged: bool, tcp: str = "", freezer: str = "") -> list[str]:
-    """Return the command that dumps the tree at `root`, a PID in the pod.  `key`, `tcp`: as in `Stdio`.
-
-    With `freezer`, a cgroup in which the tree is frozen, most pages stay behind: this criu serves them afterwards.
-    """
+def dump_argv(criu: Criu, root: int, key: str, unprivileged: bool, tcp: str = "") -> list[str]:
+    """Return the command that dumps the tree at `root`, a PID in the pod.  `key`, `tcp`: as in `Stdio`."""
     argv = [*criu.command, "dump", *COMMON, "-t", str(root), "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "dump.log"]
     argv += ["--shell-job", *TCP[tcp]]  # its session leader is the shim, outside the tree
     if key:
         argv += ["--external", f"tty[{key}]"]
-    if freezer:
-        argv += ["--lazy-pages", f"--ps-socket={PAGES_FD}", f"--status-fd={STATUS_FD}", "--freeze-cgroup", freezer]
     return argv + (["--unprivileged"] if unprivileged else [])
-
-
-def fetch_argv(criu: Criu) -> list[str]:
-    """Return the command of the daemon that fetches pages for a lazy restore; it must be ready before the restore."""
-    argv = [*criu.command, "lazy-pages", "--no-default-config", "-v2", "--page-server", f"--ps-socket={PAGES_FD}"]
-    return [*argv, f"--status-fd={STATUS_FD}", "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "lazy.log"]
 
 
 def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
@@ -166,7 +154,7 @@ def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
     (with it CRIU would move the root into its own process group).
     """
     argv = [*criu.command, "restore", *COMMON, "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "restore.log", "-d", "-S"]
-    argv += [*TCP[stdio.tcp], *(["--lazy-pages"] if stdio.lazy else [])]
+    argv += TCP[stdio.tcp]
     for fd, inode in enumerate(stdio.inodes):
         if inode and fd not in stdio.at_end:
             name = inode if isinstance(inode, str) else f"pipe:[{inode}]"
@@ -275,9 +263,9 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"remote mmap\(\) failed: Resource temporarily unavailable",
         _words("the job locks all of its memory, and may lock no more", "Start it with a higher `ulimit -l`."),
     ),
-    (  # a plain move hides these from CRIU (`stop_reports.make_plain`)
+    (  # one that has stopped after `stop_reports.make_plain`
         r"unsupported stop signal",
-        _words("a process of the job is stopped by SIGTTIN or SIGTTOU", "Continue it, or move the job without --lazy."),
+        _words("a process of the job is stopped by SIGTTIN or SIGTTOU", "Continue it, and try again."),
     ),
     (
         r"Unseizable|already traced|is being traced|Unable to (?:seize|attach)",

@@ -39,12 +39,11 @@ class MoveTerms(msgspec.Struct, frozen=True):
     home: bytes = b""  # token of the endpoint for home's files, if they become the job's root
     table: PlaceTable | None = None  # what it gets through that endpoint
     pace: Pace = PACE
-    lazy: bool = False
     park: bool = False  # home's disk has its images before its copy at the source is killed
     user: str = ""  # the job's owner, according to home's user database
     about: About = msgspec.field(default_factory=About)
     scratch: Scratch | None = None  # of its temporary files; None until both nodes have been asked
-    ahead: AheadTerms | None = None  # None: a plain or lazy move
+    ahead: AheadTerms | None = None  # None: a plain move
     may_crowd: bool = False  # it may arrive although all cores are reserved
     unasked: bool = False  # no person has asked for it, so it must lose nothing
     accept: Accepted = ()  # the losses that its user has accepted

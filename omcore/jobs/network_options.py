@@ -24,7 +24,7 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     net: str = "host"
     address: str = ""
     tcp: str = "refuse"  # what open connections to the outside do with a move: forbid it, or break
-    lazy: bool = False  # in a move, the job resumes before its memory has arrived
+    lazy: bool = False  # its moves have the shortest safe freeze
     ports: tuple[JobPort, ...] = ()  # they may change; only the home's list counts
     home_ports: tuple[int, ...] = ()
 

@@ -21,10 +21,6 @@ from omcore.users.rules import ROOT, owns
 from omcore.users.run_as import UserRunner
 
 CGROUPS = "cgroups"
-NO_LAZY = (
-    "The memory of a user's job cannot follow it: only root may fetch a program's memory while it runs, and CRIU never"
-    " works as root on a user's image"
-)
 
 
 def account_for(jobs: Jobs, home: NodeId, actor: Actor | None, job: JobId | None = None) -> Account | None:
@@ -107,21 +103,17 @@ def why_none_leaves(context: Context, dest: NodeId) -> Check | None:
     return Check.refusal("only_look", text, hint)
 
 
-def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId, lazy: bool) -> None:
-    """Raise `Refused` unless a job of this owner may move to `dest` in this mode."""
+def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId) -> None:
+    """Raise `Refused` unless a job of this owner may move to `dest`."""
     context, permissions = jobs.context, jobs.permissions
     if no := why_none_leaves(context, dest):
         raise Refused(f"{home.meta.name} cannot go to {context.cluster.name(dest)}: {no.text}.", no.hint)
-    if not permissions.system:
-        return
-    if home.meta.uid == ROOT:
-        if dest != context.me and not permissions.takes_root(dest, context.cluster.number(dest)):
-            raise Refused(
-                f"Jobs of root do not go to {context.cluster.name(dest)}.",
-                "List each node in the other's root_peers (config.toml).",
-            )
-    elif lazy:
-        raise Refused(f"{NO_LAZY}.", "omview migrate --plain")
+    root_leaves = permissions.system and home.meta.uid == ROOT and dest != context.me
+    if root_leaves and not permissions.takes_root(dest, context.cluster.number(dest)):
+        raise Refused(
+            f"Jobs of root do not go to {context.cluster.name(dest)}.",
+            "List each node in the other's root_peers (config.toml).",
+        )
 
 
 def lends_unasked(jobs: JobContext, owner: Actor, node: NodeId) -> bool:
@@ -141,10 +133,7 @@ def lends_unasked(jobs: JobContext, owner: Actor, node: NodeId) -> bool:
 
 
 def check_request(jobs: JobContext, spec: RunSpec, network: NetworkOptions) -> None:
-    """Raise `Refused` for options that need root or the user's own engine."""
-    hint = "Run an engine of your own for that: omview serve --daemon"
-    if network.lazy:
-        raise Refused(f"{NO_LAZY}.", hint)
+    """Raise `Refused` for an address that root has not set aside for jobs."""
     set_aside = jobs.context.config.job_addresses
     if network.address and not any(
         low <= int(IPv4Address(network.address)) <= high for low, high in map(address_range, set_aside)

@@ -1,8 +1,5 @@
 """Moving a job or a part of it: the checks beforehand, the protocol, and the transfer of memory and files.
 
-A lazy move takes the usual steps with images that hold few pages.  The rest follows over the same connection, sent by a
-process that outlives the engines.  Until all has arrived, a cgroup keeps the old copy frozen and the move stays open.
-
 A node that cannot be dialled is asked to connect to the source instead (`transfer/dial_direction.py`).  As a home,
 it connects to the runner of a job that uses its files or network (`driver/reverse_connections.py`).
 

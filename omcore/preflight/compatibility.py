@@ -74,7 +74,7 @@ def this_machine(criu: Criu | None, processor: str = "") -> Machine:
     )
 
 
-def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, lazy: bool = False) -> tuple[Check, ...]:
+def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None) -> tuple[Check, ...]:
     """Return why a program from `source` cannot, or might not, resume on `dest`, which the texts call "here".
 
     `use` describes how one job uses the processor; None stands for any new job.
@@ -85,7 +85,7 @@ def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, laz
         *versions(source.arch, source.criu, dest.arch, dest.criu),
         *way_back(source.criu, dest.criu, "there", "here"),
         *_kernels(source, dest),
-        *(processors.checks(history, use, kind, lazy) if history and kind else _cpus(source, dest, history)),
+        *(processors.checks(history, use, kind) if history and kind else _cpus(source, dest, history)),
         *_systems(source, dest),
     )
 

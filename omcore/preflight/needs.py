@@ -259,7 +259,6 @@ def check_needs(
     machine: Machine | None = None,
     program: Criu | None = None,
     files: bool = True,
-    lazy: bool = False,
     streamed_bytes: int = 0,
 ) -> tuple[Check, ...]:
     """Return a check for each need that this machine does not meet.  Blocks about 10 us per file.
@@ -271,7 +270,7 @@ def check_needs(
     `omcore.files`.  No content of `needs` causes an exception.
     """
     return (
-        *_machine(needs, criu, machine, program, lazy),
+        *_machine(needs, criu, machine, program),
         *_filter(),
         *_users(needs),
         *_room(needs, mem_free_bytes, image_dir, streamed_bytes),
@@ -279,7 +278,7 @@ def check_needs(
         *(check_files(needs, root) if files else ()),
         *_numbers(needs),
         *_rings(needs),
-        *(_as_worker(needs, machine, lazy) if needs.worker else ()),
+        *(_as_worker(needs, machine) if needs.worker else ()),
         *_ports(needs),
         *_places_of_listeners(needs),
         *_places_of_datagrams(needs),
@@ -288,15 +287,13 @@ def check_needs(
     )
 
 
-def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Check]:
+def _as_worker(needs: Needs, machine: Machine | None) -> Iterator[Check]:
     if not fuse.may_mount():
         text = f"{needs.name} has its calls forwarded to its job, which needs /dev/fuse here"
         yield Check.refusal("fuse_missing", text, NO_FUSE)
     history, kind = history_of(needs.processor.history), kind_of(machine.processor) if machine else None
     if history and kind and (history.lacking(kind) or history.hidden(kind)):
         yield Check.refusal("traced_job", *TRACED_WORKER)
-    if lazy:
-        yield Check.refusal("lazy", "A worker cannot move lazily", "Move it with --plain.")
 
 
 def _filter() -> Iterator[Check]:
@@ -383,13 +380,11 @@ def same_file(file: NeededFile, root: str = "") -> bool:
     return s is not None and s.st_ino == file.inode and s.st_mtime_ns >= file.mtime_ns
 
 
-def _machine(
-    needs: Needs, criu: tuple[int, ...], machine: Machine | None, program: Criu | None, lazy: bool
-) -> Iterator[Check]:
+def _machine(needs: Needs, criu: tuple[int, ...], machine: Machine | None, program: Criu | None) -> Iterator[Check]:
     yield from versions(needs.arch, needs.criu, os.uname().machine, criu)
     if machine is None or needs.machine is None:
         return
-    seen = [check for check in compare(needs.machine, machine, needs.processor, lazy) if check.code in _OF_MACHINES]
+    seen = [check for check in compare(needs.machine, machine, needs.processor) if check.code in _OF_MACHINES]
     yield from seen
     if any(check.code == "cpu" for check in seen) or (machine.processor and history_of(needs.processor.history)):
         return

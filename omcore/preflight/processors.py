@@ -52,10 +52,10 @@ def _uses_avx512(thread: int) -> bool:
     return False
 
 
-def checks(history: History, use: ProcessorUse, dest: ProcessorKind, lazy: bool = False) -> Iterator[Check]:
+def checks(history: History, use: ProcessorUse, dest: ProcessorKind) -> Iterator[Check]:
     """Yield at most one check: why the job cannot run on the destination's processor, or how the two differ."""
     try:
-        allowed_processors.check(history, dest, lazy)
+        allowed_processors.check(history, dest)
         if use.avx512 and history.last.features & ~dest.features & BITS["AVX512F"]:
             raise allowed_processors.Unfit(
                 f"{clean(use.avx512, 40)} uses AVX-512, which the processor here lacks", allowed_processors.COMMON

@@ -53,7 +53,6 @@ class Seen(msgspec.Struct, frozen=True):
     rss_bytes: int
     tasks: int
     streamed_bytes: int = 0
-    lock_or_fifo: bool = False  # the original keeps those until it ends
     counts: Counts = Counts()
 
 
@@ -67,7 +66,6 @@ class Compare(msgspec.Struct, frozen=True):
     machine: Machine | None
     program: Criu | None
     files: bool
-    lazy: bool = False
     streamed_bytes: int = 0
 
 
@@ -93,7 +91,6 @@ def judged(findings: Findings, question: Look) -> Seen:
     room = tuple(image_room(findings.rss_bytes - streamed, question.images))
     if room:
         movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
-    lock_or_fifo = bool(findings.locks) or "fd fifo" in findings.holds
     return Seen(
         movable=movable,
         checks=(*room, *checks),
@@ -101,7 +98,6 @@ def judged(findings: Findings, question: Look) -> Seen:
         rss_bytes=findings.rss_bytes,
         tasks=len(findings.tasks),
         streamed_bytes=streamed,
-        lock_or_fifo=lock_or_fifo,
         counts=Counts(findings.threads, findings.mappings, findings.descriptors, len(findings.sockets)),
     )
 
@@ -116,6 +112,5 @@ def compare(question: Compare) -> tuple[Check, ...]:
         machine=question.machine,
         program=question.program,
         files=question.files,
-        lazy=question.lazy,
         streamed_bytes=question.streamed_bytes,
     )

@@ -69,8 +69,7 @@ K_OUT_EOF = 19  # OUT
 K_TAKEN = 20  # IN
 K_SIGNAL_TAKEN = 21  # SIGNAL
 K_STOPPED = 22  # one byte: the signal; 0: resumed
-K_ENDED = 23  # packed {"status", "totals", "lost", "task"}
-K_WHOLE = 24  # no payload: all pages of a lazy restore are here
+K_ENDED = 23  # packed {"status", "totals", "task"}
 K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
 K_HISTORY = 26  # the text of `omcore.host.processor.past_processors`, when a wait for an instruction begins or ends
 K_IN_CLOSED = 27  # no payload: nobody reads the input any more
@@ -97,8 +96,8 @@ TTY_FD = 24
 VERDICT_PIPE = "verdict"
 VERDICT_RESUME, VERDICT_REPLACE = b"r", b"x"
 """What an engine tells the holder of a streamed part: see `shim/leaving/verdict.py`."""
-PAGES_FD, STATUS_FD = 25, 26
-"""Descriptors of the page stream of a lazy move and of the pipe on which criu says that it is ready, in criu."""
+PAGES_FD = 25
+"""Descriptor of the connection to the page server of a streamed move, in criu."""
 GATE_FD = 27
 """Descriptor of a pipe that a restoring criu reads as its configuration file; EOF lets it start."""
 CHANNEL_FDS = 30

@@ -78,10 +78,6 @@ class EngineConnection:
             self._waiting += frames.frame(frames.K_STATE, records.pack(state))
             self._told_waits = False
 
-    def tell_whole(self) -> None:
-        """Queue a message that all of the job's memory has arrived after a lazy move."""
-        self._waiting += frames.frame(frames.K_WHOLE)
-
     def tell_bug(self, traceback: str) -> None:
         """Queue a traceback for the engine's log."""
         self._waiting += frames.frame(frames.K_BUG, traceback.encode(errors="replace")[-frames.MAX_DATA :])
@@ -101,13 +97,10 @@ class EngineConnection:
         if len(self._waiting) < frames.WINDOW:
             self._waiting += frames.frame(frames.K_PIECE, piece)
 
-    def send(
-        self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool, task: int = 0
-    ) -> bool:
+    def send(self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, task: int = 0) -> bool:
         """Write as much as the socket takes; return True if data remains.  Raises OSError if the engine is gone.
 
-        `quiet`: send no output (a restored copy that has not been resumed).  `lost`: the job ended because part of its
-        memory never arrived.  `task`: the last one of a series.
+        `quiet`: send no output (a restored copy that has not been resumed).  `task`: the last one of a series.
         """
         if not self.ready:
             return False
@@ -126,7 +119,7 @@ class EngineConnection:
                     status = status or int(relay.channels.failed or relay.redirections.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
                     end = answers.JobEnd(
-                        status, totals, lost, task, shut_down=self.shut_down, remains=self.remains, use=self.use
+                        status, totals, task, shut_down=self.shut_down, remains=self.remains, use=self.use
                     )
                     self._waiting += frames.frame(frames.K_ENDED, records.pack(end))
                     self._told_end = True

@@ -207,8 +207,6 @@ class Loop:
             if job.phase == "ended":
                 return seeks.let_pass, None
             return lambda: seeks.serve() if job.phase == "running" else None, None
-        if fd == job.pages.status:
-            return pod.reaper.pages_ready, None
         if fd == rounds.fd and job.phase == "running":
             return lambda: rounds.serve(job.own_time, job.root), lambda _: rounds.end()
         if fd == pod.files.watch.fd:
@@ -268,8 +266,6 @@ class Loop:
             wanted[job.tracer.trap.ready.fileno()] = select.POLLIN
         if (seeks := pod.recording.seeks) and (job.phase == "ended" or (job.phase == "running" and seeks.takes_calls)):
             wanted[seeks.ready.fileno()] = select.POLLIN
-        if job.pages.status >= 0:
-            wanted[job.pages.status] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
             wanted[pod.dumper.rounds.fd] = select.POLLIN
         if pod.files.watch.fd >= 0 and pod.files.watching:
@@ -321,9 +317,7 @@ class Loop:
                 self._engine.link.remains = self._pod.recording.verdict()
                 self._engine.link.use = job.use.report()
                 quiet = job.phase in ("restored", "restoring") or series.is_open
-                self._blocked = self._engine.link.send(
-                    job.relay, job.stopped, job.status, quiet, job.pages.lost, series.task
-                )
+                self._blocked = self._engine.link.send(job.relay, job.stopped, job.status, quiet, series.task)
             except OSError:
                 self._engine.drop()
 
@@ -444,21 +438,21 @@ def main(given: tuple[int, int] | None = None) -> None:
     """
     with open(0, "rb", closefd=False) as file:
         config = records.unpack(file.read(), PodConfig)
-    serve(config, *(given or (config.listener, config.pages)))
+    serve(config, *(given or (config.listener, config.side)))
 
 
-def serve(config: PodConfig, listener: int, pages: int) -> None:
+def serve(config: PodConfig, listener: int, side: int) -> None:
     """Run as PID 1 of a new pod, as the current user, until the pod ends."""
-    for fd in (listener, pages):
+    for fd in (listener, side):
         os.set_inheritable(fd, False)
     try:
         held = lock(config.directory, config.lock)
         host, hardening = enter(config)
         os.open("/run", os.O_PATH | os.O_DIRECTORY)  # for `deputy_listeners.listen_in`
-        pod = Pod(host, hardening, config.kdat, pages, held, kind_of(config.processor))
+        pod = Pod(host, hardening, config.kdat, side, held, kind_of(config.processor))
         loop = Loop(pod, listener, hardening.userns, config.spool)
         syscalls.listen(listener)
-        syscalls.listen(pages)
+        syscalls.listen(side)
         null = os.open("/dev/null", os.O_RDWR)
         os.dup2(null, 0)
         os.close(null)

@@ -60,7 +60,7 @@ class PodConfig(Call, kw_only=True):
 
     directory: str
     listener: int
-    pages: int
+    side: int
     masks: list[str]
     linked: list[str]  # what /etc has links to in /run
     kdat: str
@@ -239,7 +239,6 @@ class DumpCall(CriuCall):
     """Save the job, and leave it frozen."""
 
     tcp: str = ""
-    lazy: bool = False
     scratch: Selection | None = None
     older: tuple[str, ...] = ()  # as in `Scratch`
     ahead: bool = False
@@ -260,12 +259,11 @@ class RecordCall(Call):
 
 
 class RestoreCall(CriuCall):
-    """Restore a job, and leave it stopped.  `fetch` is the command of the page daemon of a lazy move.
+    """Restore a job, and leave it stopped.
 
     `verify` to `destination` say how the copy is judged: see `Pod.restore` and `Pod.rehearse`.
     """
 
-    fetch: list[str] = []
     tested_criu: bool = False
     leased: bool = False  # as in `StartCall`
     compare: bool = False  # always set, so that the comparison is confirmed

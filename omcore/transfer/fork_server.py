@@ -10,10 +10,10 @@ follow, first the task (with "account": null or [uid, gid, groups], and "again":
 and take another of the same account), answered by {"event": "began", "pid"}:
 
     recv: {"role", "directory", "transfer", "key", "max_bytes", "room_bytes", "ballast_bytes", "listen", "wait_s",
-           "idle_s", "stall_s", "pages", "ahead", "free_bytes"}
+           "idle_s", "stall_s", "ahead", "free_bytes"}
           -> port;  <- {"call": address} or nothing;  -> connected, progress..., sealed | failed
     send: {"role", "directory" (null: "root"), "address", "transfer", "key", "expect_bytes", "ballast_bytes", "rate",
-           "compress", "stall_s", "pages", "streamed"}; to be called back also "listen", "ports" and "wait_s" -> port
+           "compress", "stall_s", "streamed"}; to be called back also "listen", "ports" and "wait_s" -> port
           -> connected;  <- {"ahead", "within_s", "left_s", "most_bytes"} -> round...; or nothing;
           <- {"watch": true} or nothing, if streamed -> serving, progress..., served, which {"stop"} cuts short;
           <- {"files", "extra"} -> progress..., sent;

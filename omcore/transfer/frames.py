@@ -10,7 +10,6 @@ HELLO, the answer READY: so both have shown the key before the job is frozen. Th
     GROWING(name) DATA... GROWN(size u64)    a file that is sent while CRIU still writes it; any number of these
     MANIFEST([[name, size]...]) DATA...      all other files end to end, in this order
     END(total u64, digest 32, extra)         answered by DONE
-    PAGES(bytes)... CLOSE                    of a lazy move, in both directions: see `lazy_pages.py`
 
 PACKED(size u32, zstd frame) may stand for any DATA where READY said "zstd"; empty DATA is a keepalive. The
 digest is BLAKE2b-256 over the tags of all frames before END: it binds every byte without hashing 1 GB/s.
@@ -18,7 +17,6 @@ digest is BLAKE2b-256 over the tags of all frames before END: it binds every byt
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import socket
 import struct
@@ -28,7 +26,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from omcore.errors import STREAM_CUT
 
-HELLO, READY, MANIFEST, DATA, END, DONE, GROWING, GROWN, PACKED, PAGES, CLOSE, PATCH, STORED = range(1, 14)
+HELLO, READY, MANIFEST, DATA, END, DONE, GROWING, GROWN, PACKED = range(1, 10)
+PATCH, STORED = 12, 13
 TO_DEST, TO_SOURCE = 0, 1
 STREAM = 0
 CHUNK = 256 * 1024  # plaintext and ciphertext stay in the cache of one core
@@ -44,8 +43,6 @@ LIMITS = {
     GROWING: 128,
     GROWN: 8,
     PACKED: MAX_DATA + 4,
-    PAGES: CHUNK,
-    CLOSE: 0,
     PATCH: 4096,
     STORED: 8,
 }
@@ -120,15 +117,6 @@ class TransferConnection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(stall_s))
         self.patience(stall_s)
-
-    def fileno(self) -> int:
-        """Return the descriptor of the connection."""
-        return self._socket.fileno()
-
-    def cut(self) -> None:
-        """Shut down the connection in both directions, so that reads and writes fail at both ends."""
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
 
     def patience(self, seconds: float) -> None:
         """Set the connection's read timeout."""

@@ -32,7 +32,6 @@ from omcore.transfer.frames import (
     TransferError,
 )
 from omcore.transfer.image_files import Writer, check_manifest, open_directory
-from omcore.transfer.lazy_pages import call_pod, carry_pages
 from omcore.transfer.memory_file import MemoryFile
 from omcore.transfer.preallocation import TAKE_S, Ballast, Room
 from omcore.transfer.reports import Progress, Say
@@ -66,7 +65,6 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
                 raise
             for_pod = listen_for_pod(directory) if memory else None
             os.close(directory)
-            pages = call_pod(task["pages"])
             files = list(writer.sizes.items())
             say("sealed", bytes=total, files=files, digest=digest.hex(), extra=base64.b64encode(extra).decode())
             link.send(DONE)
@@ -74,7 +72,6 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
             if memory and for_pod:
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)  # after a rollback no shim comes
                 memory.hand_over(for_pod, writer.sizes)
-            carry_pages(link, pages, task["pages"])
 
 
 def _receive_files(

@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import queue
+import socket
 import stat
 import struct
 import time
@@ -36,7 +37,6 @@ from omcore.transfer.frames import (
     TransferError,
 )
 from omcore.transfer.image_files import open_directory
-from omcore.transfer.lazy_pages import call_pod, carry_pages
 from omcore.transfer.outgoing import ALIVE_S, Outgoing
 from omcore.transfer.page_server import serve_dump
 from omcore.transfer.preallocation import TAKE_S, Ballast
@@ -59,7 +59,6 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         ballast = Ballast()
         ballast.take(task["ballast_bytes"], TAKE_S)
         _, other_end = link.receive(READY)
-        pages = call_pod(task["pages"])
         packer = Packer(task["compress"], bytes(other_end))
         say("connected")
         outgoing = Outgoing(
@@ -69,7 +68,8 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         if task["root"] is None:
             directory = open_directory(task["directory"])
             early: dict[str, int] = {}
-            if line.get("ahead") and (pod := call_pod(task["directory"], ROUNDS_SOCKET)):
+            if line.get("ahead"):
+                pod = _connect_for_rounds(directory)
                 os.unlink(ROUNDS_SOCKET, dir_fd=directory)
                 ahead = Ahead(kept.enter_context(pod), link, outgoing.send, ballast, say)
                 place = None if task["streamed"] else directory
@@ -99,7 +99,17 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         say("sealed")
         link.receive(DONE)
         say("delivered")
-        carry_pages(link, pages, task["pages"], task["rate"])
+
+
+def _connect_for_rounds(directory: int) -> socket.socket:
+    """Connect to the shim, which listens in the directory of the images."""
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+    try:
+        connection.connect(f"/proc/self/fd/{directory}/{ROUNDS_SOCKET}")  # its path may be longer than an address
+    except OSError as error:
+        connection.close()
+        raise TransferError(f"cannot connect to the pod for pages: {error.strerror}") from None
+    return connection
 
 
 def _next_line(link: TransferConnection, lines: Lines) -> dict[str, Any]:

@@ -79,7 +79,6 @@ class ImageReceiver:
         fork_server: ForkServer | None = None,
         account: Account | None = None,
         on_progress: OnProgress | None = None,
-        pages: Path | None = None,
         ahead: bool = False,
         free_bytes: int | None = None,
         patience: float = 1.0,
@@ -90,11 +89,10 @@ class ImageReceiver:
         """Prepare to listen at `host` on the first free one of `ports`, or on any port.
 
         `room_bytes` is the expected image size, and `ballast_bytes` the memory that the restore will need.  Both are
-        allocated before the source may begin (see `preallocation.py`).  `pages` is the directory of the pod that awaits
-        pages after the images.  With `ahead`, up to `max_bytes` of memory may precede the images.  Timeouts are
-        multiplied by `patience`: `wait_s` for the connection, `idle_s` from then to the first image, and `stall_s`
-        between bytes.  With `free_bytes` the move is streamed: its pages may take that much, and are handed to the pod
-        only once.
+        allocated before the source may begin (see `preallocation.py`).  With `ahead`, up to `max_bytes` of memory may
+        precede the images.  Timeouts are multiplied by `patience`: `wait_s` for the connection, `idle_s` from then to
+        the first image, and `stall_s` between bytes.  With `free_bytes` the move is streamed: its pages may take that
+        much, and are handed to the pod only once.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self.secret = ticket.transfer + ticket.key  # the ticket as the sender gets it
@@ -115,7 +113,6 @@ class ImageReceiver:
             "wait_s": wait_s * patience,
             "idle_s": idle_s * patience,
             "stall_s": stall_s * patience,
-            "pages": str(pages) if pages else "",
         }
 
     async def start(self) -> int:
@@ -161,7 +158,6 @@ class ImageSender:
         fork_server: ForkServer | None = None,
         account: Account | None = None,
         on_progress: OnProgress | None = None,
-        pages: Path | None = None,
         streamed: bool = False,
         way: Way | None = None,
         patience: float = 1.0,
@@ -170,9 +166,9 @@ class ImageSender:
         """Prepare a transfer to `address`; `way` lets that node connect back if it cannot be dialled.
 
         `stall_s` times `patience` is the timeout between bytes.  `expect_bytes` is an estimate for progress reports,
-        and `ballast_bytes` the memory that the dump will need.  `pages` is the directory of the pod that sends pages
-        after the images; it must be listening.  `rate` limits the bytes per second (0: no limit).  `compress` is "off",
-        "zstd" or "auto" (while it speeds up the stream), and needs zstd at both ends.  `streamed`: keep no page here.
+        and `ballast_bytes` the memory that the dump will need.  `rate` limits the bytes per second (0: no limit).
+        `compress` is "off", "zstd" or "auto" (while it speeds up the stream), and needs zstd at both ends.
+        `streamed`: keep no page here.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self._cancelled = False
@@ -190,7 +186,6 @@ class ImageSender:
             "compress": compress,
             "streamed": streamed,
             "stall_s": stall_s * patience,
-            "pages": str(pages) if pages else "",
         }
 
     async def start(self) -> None:

@@ -205,8 +205,7 @@ class Worker:
         """Start the task on a worker process.  Raises TransportError."""
         account = self._account
         identity = [account.uid, account.gid, list(account.groups)] if account else None
-        again = not self._owns_server and not task["pages"]
-        self._line = await self._fork_server.line({**task, "account": identity, "again": again})
+        self._line = await self._fork_server.line({**task, "account": identity, "again": not self._owns_server})
         self.pid = self._line.pid
 
     async def tell(self, line: dict[str, Any]) -> None:

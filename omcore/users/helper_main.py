@@ -122,7 +122,7 @@ def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
 def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
     """Fork the first process of a pod; its descriptor 1 reports to the engine directly."""
     config = records.convert(task["pod"], PodConfig)
-    listener, pages, held, log, *view, engine = descriptors
+    listener, side, held, log, *view, engine = descriptors
     if view and config.home:
         config.home.view = f"/proc/self/fd/{view[0]}"
     shim_hears, we_say = os.pipe()
@@ -138,7 +138,7 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
             _switch_user(task)
             syscalls.set_dumpable()
             config.lock, config.maps = held, (shim_says, shim_hears)
-            shim.serve(config, listener, pages)
+            shim.serve(config, listener, side)
         except BaseException:
             sys.excepthook(*sys.exc_info())
         finally:

@@ -15,7 +15,6 @@ CODES = {
     "files-in-tmp": "sqlite_copy listing",
     "io_uring": "io_uring io_uring_kernel",
     "large-jobs": "no_memory no_room",
-    "lazy-moves": "lazy",
     "moves": NOT_MOVED,
     "parts": "fuse_missing jobserver input_shared output_turns network_shared tty_keys",
     "placement-rules": "locked",

@@ -80,7 +80,7 @@ Attempt = Callable[[Accepted], Awaitable[MoveResult]]
 @click.option(
     "--lazy/--plain",
     default=None,
-    help="Resume before all memory has arrived, or after (default: the job's setting).",
+    help="Ask for the shortest safe freeze, a copy ahead, despite --freeze and --no-ahead; --plain does not.",
 )
 @click.option(
     "--freeze",

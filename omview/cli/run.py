@@ -147,7 +147,7 @@ class _Run(ShortHelp):
     help="Moves to a CPU with fewer instructions: manual only (auto), also automatic (any), or never (own). With "
     "common, the job uses only the instructions that all nodes have.",
 )
-@click.option("--lazy", is_flag=True, help="Resume before all memory has arrived; for large programs.")
+@click.option("--lazy", is_flag=True, help="Move with the shortest safe freeze, a copy ahead, also in a drain.")
 @click.option(
     "--checkpoint",
     callback=seconds,

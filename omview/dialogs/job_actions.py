@@ -130,7 +130,7 @@ async def _migrate(om: AppContext, job: JobView, number: int, choice: MoveChoice
     om.toast(note, _moving_lines(job, source, name, "asked", None, ""), spec="move", sticky=True)
     try:
         # Node numbers are unique; names may not be.
-        order = partial(om.feed.client.migrate, job.id, str(number), choice.tcp, choice.files, lazy=choice.lazy)
+        order = partial(om.feed.client.migrate, job.id, str(number), choice.tcp, choice.files)
         plan = partial(om.feed.client.plan, job.id, choice)
         result = await _agreed(om, job_label(job), lambda words: order(accept=words), plan, number, accept)
     except OmError as error:

@@ -33,8 +33,6 @@ _FILE_CODES = frozenset(
     "file_missing file_mode file_size file_build cwd_missing files_along home_files fuse_missing not_served".split()
 )
 _TCP_CODES = frozenset({"tcp_established", "tcp_inside", "tcp_closes"})
-BIG_BYTES = 256 << 20
-"""From this memory size on, a lazy move is offered: the user may prefer a slow job to a long freeze."""
 Offer = tuple[str, Callable[[], object]]
 """The label of another thing to move, and the callback that opens its dialog."""
 
@@ -51,7 +49,6 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("f", "other('files')", show=False),
         Binding("c", "other('tcp')", show=False),
-        Binding("l", "other('lazy')", show=False),
         Binding("p", "alone", show=False),
         Binding("a", "ancestor", show=False),
         Binding("s", "next", show=False),
@@ -147,10 +144,8 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             return
         if what == "files":
             self.choice = replace(self.choice, files=FILES[(FILES.index(plan.policy) + 1) % len(FILES)])
-        elif what == "tcp":
-            self.choice = replace(self.choice, tcp="refuse" if plan.tcp == "close" else "close")
         else:
-            self.choice = replace(self.choice, lazy=not plan.lazy)
+            self.choice = replace(self.choice, tcp="refuse" if plan.tcp == "close" else "close")
         self.asking = True
         self.ask(self.choice)
         self.redraw()
@@ -178,10 +173,10 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.ask is None:
             return []
         codes = {check.code for target in plan.targets for check in target.checks} | {c.code for c in plan.checks}
-        kept = plan.policy != FILES[0], plan.tcp != "refuse", plan.lazy
-        wanted = codes & _FILE_CODES, codes & _TCP_CODES, plan.rss_bytes >= BIG_BYTES
-        chosen = self.choice.files is not None, bool(self.choice.tcp), self.choice.lazy is not None
-        found = zip(("files", "tcp", "lazy"), kept, wanted, chosen, strict=True)
+        kept = plan.policy != FILES[0], plan.tcp != "refuse"
+        wanted = codes & _FILE_CODES, codes & _TCP_CODES
+        chosen = self.choice.files is not None, bool(self.choice.tcp)
+        found = zip(("files", "tcp"), kept, wanted, chosen, strict=True)
         return [what for what, *reasons in found if any(reasons)]
 
     def action_choose(self, step: int) -> None:
@@ -353,7 +348,6 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         now: dict[str, tuple[str, str, str]] = {
             "files": ("f", "files ", plan.policy),
             "tcp": ("c", "connections ", plan.tcp),
-            "lazy": ("l", "lazy ", "yes" if plan.lazy else "no"),
         }
         ways = self._options(plan)
         if not ways:

@@ -11,7 +11,6 @@ import pytest
 from omcore.adoption import holder
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors.proc_reads import HalfRead
-from omcore.capture.kinds.time.alarms import JustRanOut
 from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.host.linux.proc import lock_rows
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -200,7 +199,7 @@ async def test_code_below_the_program_still_follows_its_file(root, ash, shell, m
     await shell.ends_with("42")
 
 
-@pytest.mark.parametrize(("error", "is_tried_again"), [(HalfRead, True), (JustRanOut, True), (ValueError, False)])
+@pytest.mark.parametrize(("error", "is_tried_again"), [(HalfRead, True), (ValueError, False)])
 def test_a_program_that_was_stopped_at_a_bad_moment_is_tried_again(error, is_tried_again):
     with pytest.raises(Refused) as refused, holder._as_refusals():
         raise error("just now")

@@ -32,7 +32,6 @@ from omcore.setup.lab.record import HostStatus
 from omcore.types import ClusterView
 from tests.chaos.watch import Watch
 from tests.support.agreeing import connect_agreeing
-from tests.support.pipes import wide_pipes
 
 ROOT = "/run/omview-lab"
 SOCKET = f"{ROOT}/run/omview/engine.sock"
@@ -358,16 +357,13 @@ class ChaosLab:
         self.here = HERE
         self.hosts: dict[str, Host] = {}
         self.on_hit: OnHit | None = None
-        self.lazy = False  # whether jobs can move lazily here
         self._server: asyncio.Server | None = None
-        self._pipes = contextlib.ExitStack()
 
     async def __aenter__(self) -> ChaosLab:
         door = self.shared / "door"
         self._server = await asyncio.start_unix_server(self._asked, str(door))
         os.environ[faults.VARIABLE] = str(door)
         try:
-            self.lazy = self._pipes.enter_context(wide_pipes()) == ""
             options = {"memory_bytes": MEMORY, "settings": self._settings, "cached": self._cached, "varied": True}
             status = await asyncio.to_thread(lab.up, self.name, self._count, own=self._own_disks, **options)
             for one in status.hosts:
@@ -387,7 +383,6 @@ class ChaosLab:
         await asyncio.to_thread(lab.down, self.name)
         for host in self.hosts.values():
             await host.close()
-        self._pipes.close()
         if self._server:
             self._server.close()
         shutil.rmtree(self.shared, ignore_errors=True)

@@ -68,7 +68,6 @@ def main() -> None:
         os.write(1, b"%d\n" % number)
         memory[number * STRIDE % len(memory)] ^= 1  # where it is copied ahead: have some of it changed
         number += 1
-        sum(memory[number * 4096 * 61 % len(memory) :: 1 << 20])  # in a lazy move: have some of it fetched
         time.sleep(0.004)
         while COUNTED in signal.sigpending():
             signal.sigwait({COUNTED})

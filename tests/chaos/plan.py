@@ -70,13 +70,9 @@ AHEAD = ("source.ahead.held", "source.ahead.round", "source.ahead.done", "dest.a
 
 PARTING = ("source.part.saved", "source.part.armed", "source.part.execed")
 
-TAIL = "dest.lazy.tail"
-"""Reached by lazy moves alone: the job runs, its memory is still on its way."""
-
 HALVES = {
     "source.dump.half": "source.dump.start",
     "dest.restore.half": "dest.restore.start",
-    "dest.lazy.half": TAIL,
 }
 """CRIU cannot be stopped in its middle: a moment after it was started is drawn instead."""
 
@@ -109,7 +105,6 @@ class Plan(msgspec.Struct, frozen=True):
     status: int
     back: bool  # after all a second, undisturbed move
     terminal: bool  # its input and output are a terminal; else pipes
-    lazy: bool
     chains: tuple[tuple[Fault, ...], ...]  # those of a chain one after the other
     heir: bool = False  # its home is gone for good, and who runs it takes it over
     part: str = ""  # with a part: the faults strike as the "child" leaves, or as the "rest" follows
@@ -132,7 +127,7 @@ class Plan(msgspec.Struct, frozen=True):
     def kinds(self) -> tuple[str, ...]:
         """What is special about its job."""
         reboots = any(fault.action == "reboot" and self.host(fault.role) == self.home for fault in self.faults)
-        named = (("terminal", self.terminal), ("lazy", self.lazy), ("home reboots", reboots), ("taken over", self.heir))
+        named = (("terminal", self.terminal), ("home reboots", reboots), ("taken over", self.heir))
         more = ("with a part", self.part), ("with a lock", self.lock), ("streamed", self.streamed)
         return tuple(word for word, so in (*named, *more) if so)
 
@@ -173,17 +168,13 @@ def draw(seed: int) -> Plan:
     kinds = Random(
         f"kinds of {seed}"
     )  # dice of their own: what was drawn above stays as it was before there were kinds
-    terminal, lazy = kinds.random() < 0.35, kinds.random() < 0.3
-    if lazy:
-        mib = kinds.choice((32, 64, 96))
-        if kinds.random() < 0.7:
-            chains.append(_tail(kinds))
+    terminal, large = kinds.random() < 0.35, kinds.random() < 0.3
+    if large:
+        mib = kinds.choice((32, 48))
     if kinds.random() < 0.2:
         seconds = kinds.choice((0.1, 1.0, 4.0))
         chains.append((Fault(kinds.choice((point, *POINTS)), "reboot", "home", seconds),))
-    return Plan(
-        seed, home, source, dest, third, mib, children, status, back, terminal=terminal, lazy=lazy, chains=tuple(chains)
-    )
+    return Plan(seed, home, source, dest, third, mib, children, status, back, terminal=terminal, chains=tuple(chains))
 
 
 def _streamed(seed: int) -> Plan:
@@ -196,7 +187,7 @@ def _streamed(seed: int) -> Plan:
         tuple(replace(fault, point=before_locks_go.get(fault.point, fault.point)) for fault in chain)
         for chain in plan.chains
     )
-    return replace(plan, seed=seed, mib=max(36, plan.mib), children=0, lazy=False, streamed=True, chains=chains)
+    return replace(plan, seed=seed, mib=max(36, plan.mib), children=0, streamed=True, chains=chains)
 
 
 def _ahead(seed: int) -> Plan:
@@ -228,7 +219,7 @@ def _lock(seed: int) -> Plan:
     chains = (((short,), (cancel, lags)), ((late,),), ((cancel,),), ((short,), (cancel, restart)))[seed % 4]
     return Plan(
         seed, home, source, dest, third, dice.choice((1, 4, 16)), dice.choice((0, 1, 3)), dice.choice((0, 3, 77)),
-        back=dice.random() < 0.4, terminal=dice.random() < 0.35, lazy=False, chains=chains,
+        back=dice.random() < 0.4, terminal=dice.random() < 0.35, chains=chains,
         lock=dice.choice(("flock", "lockf")),
     )  # fmt: skip
 
@@ -243,7 +234,7 @@ def _stall(seed: int) -> Plan:
     stall = Fault(point, "stall", ("home", "source", "dest")[seed % 3], 60.0)
     return Plan(
         seed, home, source, dest, third, dice.choice((1, 4, 16)), dice.choice((0, 1, 3)), dice.choice((0, 3, 77)),
-        back=True, terminal=dice.random() < 0.35, lazy=False, chains=((stall,),),
+        back=True, terminal=dice.random() < 0.35, chains=((stall,),),
         lock=dice.choice(("", "", "flock", "lockf")),
     )  # fmt: skip
 
@@ -300,21 +291,8 @@ def _heir(seed: int) -> Plan:
     terminal = dice.random() < 0.35
     return Plan(
         seed, home, source, dest, home, dice.choice((1, 4, 16)), dice.choice((0, 1, 3)), dice.choice((0, 3, 77)),
-        back=True, terminal=terminal, lazy=False, chains=tuple(chains), heir=True,
+        back=True, terminal=terminal, chains=tuple(chains), heir=True,
     )  # fmt: skip
-
-
-def _tail(dice: Random) -> tuple[Fault, ...]:
-    """Something goes wrong while the job runs and its memory is still on its way, which then takes a while."""
-    odds = {
-        "engine": 3, "engine elsewhere": 3, "worker": 2, "criu": 3, "criu elsewhere": 2, "shim": 1, "shim elsewhere": 2,
-        "cut": 2, "cut elsewhere": 1, "reboot": 1, "reboot elsewhere": 1, "exit": 1.5, "cancel": 0.5, "again": 0.5,
-    }  # fmt: skip
-    action = dice.choices(list(odds), list(odds.values()))[0]
-    role = "source" if action.endswith(" elsewhere") else "dest"
-    seconds = dice.choice((0.1, 0.5, 2.0, 6.0))
-    narrow = Fault("dest.go.before_record", "narrow", "source", 8.0)
-    return narrow, Fault(dice.choice((TAIL, "dest.lazy.half")), action.removesuffix(" elsewhere"), role, seconds)
 
 
 def _cause(point: str, dice: Random) -> tuple[Fault, ...]:

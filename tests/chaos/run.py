@@ -23,8 +23,6 @@ from tests.chaos.plan import HALVES, Fault, Plan
 
 COUNTED = signal.SIGRTMIN + 5
 SETTLE_S = 60.0
-LAZY_PATIENCE = 10
-"""The pages of a lazy move come one by one, which takes minutes on a busy machine."""
 QUIET_S = 10.0
 MOVE_S = 75.0
 IMAGE_ROOM = "24m"
@@ -167,8 +165,7 @@ class Run:
         os.mkfifo(self.file("in"))
         self.stdin = os.open(self.file("in"), os.O_RDWR | os.O_NONBLOCK)
         job = ["/usr/bin/python3", "-I", "-S", str(self.lab.shared / "job.py"), self.file("shared")]
-        lazy = ["--lazy"] if plan.lazy and self.lab.lazy else []
-        words = ["omview", "run", "--name", self.name, "--on", plan.source, *lazy, "--", *job]
+        words = ["omview", "run", "--name", self.name, "--on", plan.source, "--", *job]
         (self.lab.shared / "job.py").write_bytes((self.lab.here / "job.py").read_bytes())
         await self._sit(*words, str(plan.mib), str(plan.children), plan.lock or "none", self.file("lock"))
         await self._until(lambda: self._counted() > 10, 30, "the job did not start")
@@ -228,7 +225,7 @@ class Run:
         assert self.job is not None
         for _ in range(3):
             try:
-                async with asyncio.timeout(max(MOVE_S, self._patience_s)), await self.home.ready() as client:
+                async with asyncio.timeout(max(MOVE_S, SETTLE_S)), await self.home.ready() as client:
                     moved = await client.migrate(self.job, to)
                     self.result.moves.append(f"to {moved.dest} in {moved.total_s:.2f} s")
             except EngineUnreachable:
@@ -249,7 +246,7 @@ class Run:
         for host in self.lab.hosts.values():
             await host.serve()
         counted = self._counted()
-        deadline = time.monotonic() + self._patience_s
+        deadline = time.monotonic() + SETTLE_S
         seen: JobView | None = None
         while time.monotonic() < deadline:
             if await self._ended_with() is not None:
@@ -338,17 +335,14 @@ class Run:
         elif kind == "cut":
             host.link(False)
             self._later(fault.seconds, self._heal(lambda: host.link(True)))
-            self._may_lose_pages(host)
         elif kind == "split":
-            self._may_lose_pages(host)
             others = [one for one in self.lab.hosts.values() if one is not host]
             host.split(self.dice.choice(others).address)
             self._later(fault.seconds, self._heal(lambda: host.split("")))
         elif kind == "worker":
-            self._may_lose_pages(host)
             await self._kill_workers(host)
-        elif kind in ("slow", "narrow"):
-            host.slow(self.dice.choice(("8mbit", "30mbit") if kind == "slow" else ("60mbit", "200mbit")))
+        elif kind == "slow":
+            host.slow(self.dice.choice(("8mbit", "30mbit")))
             self._later(max(fault.seconds, 2.0), self._heal(lambda: host.slow("")))
         elif kind in ("full", "disk"):
             place = "/dev/shm" if kind == "full" else "/run"
@@ -425,16 +419,9 @@ class Run:
         idle = await host.do("named", "omview-idle")
         await host.do("strike", [pid for pid, parent in found.items() if parent in found and pid not in idle])
 
-    def _may_lose_pages(self, host: Host) -> None:
-        """In the tail of a lazy move the job needs both ends and what is between them; in its first instant nobody can
-        know whether it had begun to run."""
-        if self.plan.lazy and host.name in (self.plan.source, self.plan.dest, self.plan.third):
-            self.may_lose |= {"lost", "doubt"}
-
     def _may_die(self, state: str, host: Host) -> None:
         """Where a copy's death is the job's, or nobody can know."""
-        self._may_lose_pages(host)
-        if (self.plan.lazy or self.plan.streamed) and host is self.host("source"):
+        if self.plan.streamed and host is self.host("source"):
             self.legal |= {"lost", "killed"}  # the images are not all of it
         if host.name in (self.plan.dest, self.plan.third):
             self.may_lose |= {"doubt", "killed"}  # the word to go on may come before the news of its death
@@ -449,7 +436,6 @@ class Run:
             self.legal |= {"doubt", "killed"}
 
     async def _kill_criu(self, host: Host) -> None:
-        self._may_lose_pages(host)
         if host is self.host("source"):
             self.legal.add("status -5")  # it was just putting its code into the job: `shim/lifecycle/freezer.py`
         deadline = time.monotonic() + 2
@@ -480,9 +466,6 @@ class Run:
         seen = set(self.result.hits)
         if host.name in (self.plan.source, self.plan.dest, self.plan.third):
             self.legal.add("doubt")
-        if self.plan.lazy and host is self.host("source"):
-            # Until the destination has all of its memory the job needs the source, whether or not it went on there.
-            (self.may_lose if "dest.resumed.before_record" in seen else self.legal).add("lost")
         ran_here = any(copy.host == host.name and copy.state == "running" for copy in self.lab.watch().look())
         self.went_down.add(host.name)
         if {self.plan.source, self.plan.dest} <= self.went_down:
@@ -546,7 +529,7 @@ class Run:
         view = await self._view()
         if status is None:
             state = f"{view.state.value}, {view.note}" if view else "not listed"
-            self.problem(f"the job did not end within {self._patience_s:g} s: {state}")
+            self.problem(f"the job did not end within {SETTLE_S:g} s: {state}")
             return
         if status in (-9, 137):
             self.result.outcome = "killed"
@@ -595,12 +578,8 @@ class Run:
         went_on = {"home.go.before_send", "dest.go.before_record"} & set(self.result.hits)
         return self.legal | (self.may_lose if went_on else set())
 
-    @property
-    def _patience_s(self) -> float:
-        return SETTLE_S * (LAZY_PATIENCE if self.plan.lazy else 1)
-
     async def _status(self) -> int | None:
-        deadline = time.monotonic() + self._patience_s
+        deadline = time.monotonic() + SETTLE_S
         while time.monotonic() < deadline:
             status = await self._ended_with()
             if status is not None:

@@ -37,7 +37,7 @@ SEEDS = (
     (3006, 3063, 4078, 4107, 5093),
 )
 """Each group in a lab of its own, so that they can be spread; quick ones that strike as widely as 26 can, with jobs of
-every kind: terminals, lazy moves with faults in their tail, homes that reboot."""
+every kind: terminals, homes that reboot."""
 
 PARTS = (1000000, 1000002, 1000003, 1000006, 1000011)
 WORKERS = (3000000, 3000002, 3000003, 3000006, 3000011)
@@ -48,7 +48,7 @@ STALLS = (6000003,)
 
 def test_the_seeds_have_jobs_of_every_kind() -> None:
     kinds = Counter(kind for group in SEEDS for seed in group for kind in draw(seed).kinds)
-    assert min(kinds[kind] for kind in ("terminal", "lazy", "home reboots")) >= 5, kinds
+    assert min(kinds[kind] for kind in ("terminal", "home reboots")) >= 5, kinds
     assert sum(not draw(seed).kinds for group in SEEDS for seed in group) >= 5
     assert any(draw(seed).heir for seed in SEEDS[0])
 

@@ -9,7 +9,6 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import NamedTuple
 
 PAUSE_S = 0.01
@@ -105,7 +104,7 @@ def _copies(host: str, shim: int) -> list[Copy]:
             kind = "dying"
         elif criu == "restore":
             kind = "restoring"
-        elif stat.state in "Tt" or _frozen(pid) or _calls_for_its_shim(pid):
+        elif stat.state in "Tt" or _calls_for_its_shim(pid):
             kind = "dumping" if criu else "stopped"
         else:
             kind = "running"
@@ -131,24 +130,6 @@ def _stat(pid: int) -> _Stat:
         fields = rest.split()
         return _Stat(name, fields[0], bool(int(fields[6]) & PF_EXITING))
     return _Stat("", "X", True)
-
-
-@lru_cache
-def _cgroups() -> str:
-    """Where cgroups of version 2 are; "": nowhere."""
-    with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
-        return next((fields[1] for line in file if (fields := line.split())[2] == "cgroup2"), "")
-
-
-def _frozen(pid: int) -> bool:
-    """Whether the kernel holds it still in the cgroup of a lazy move."""
-    with suppress(OSError, StopIteration):
-        with open(f"/proc/{pid}/cgroup", encoding="utf-8", errors="replace") as file:
-            group = next(line for line in file if line.startswith("0::")).rstrip().removeprefix("0::")
-        if "/omview-" in group:
-            with open(f"{_cgroups()}{group}/cgroup.events", encoding="ascii") as file:
-                return "frozen 1" in file.read()
-    return False
 
 
 def _calls_for_its_shim(pid: int) -> bool:

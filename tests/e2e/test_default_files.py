@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux import freezer
 from tests.support.lab.cluster import run_lock
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
@@ -272,16 +271,6 @@ def test_a_suspended_job_resumes_on_another_node_with_its_home_s_files(site):
     assert site.cluster.jobs()["paused"]["node"] == "node3"
     site.finish("paused")
     assert site.sh("cat paused") == "1\n2\n3\n"
-
-
-@pytest.mark.long
-def test_a_job_on_a_shared_disk_moves_lazily_although_other_places_are_home_s(site, big_pipes):
-    if freezer.why_not_send()[0] or freezer.why_not_fetch()[0]:
-        pytest.skip("no lazy moves on this machine")
-    site.waiting("idle", "true", f"echo x >{site.disk}/lazily", cwd=site.shared)
-    site.sh("omview migrate idle node2 --lazy; omview migrate idle node3 --lazy")
-    site.finish("idle")
-    assert site.sh("cat lazily") == "x\n"
 
 
 @pytest.mark.long

@@ -202,8 +202,7 @@ def test_ports_open_again_after_passt_or_the_relay_at_home_died(scene: Scene) ->
         eventually(lambda: scene.who("node3", HOME, 8080) == SERVER)
 
 
-@pytest.mark.parametrize("option", ["--lazy", "--files=home", "--files=ship"])
-@pytest.mark.usefixtures("big_pipes")
+@pytest.mark.parametrize("option", ["--files=home", "--files=ship"])
 def test_other_ways_to_move(scene: Scene, option: str) -> None:
     scene.beside("node3", *TRAFFIC, "serve", "7000")
     job = scene.job("ways", option, *TRAFFIC, "talk", SERVER, "7000", scene.stop)

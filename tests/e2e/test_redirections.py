@@ -515,16 +515,6 @@ def test_seeks_and_positions_hold_across_moves(cluster, place, way):
 @seeks
 @LONG
 @pytest.mark.criu
-@pytest.mark.usefixtures("big_pipes")
-@either_input
-def test_seeks_hold_across_lazy_moves(cluster, place, way):
-    moves = (lambda node=node: order(cluster, "migrate", "mover", node, "--lazy") for node in ("node2", "node3"))
-    with_gates(cluster, place, way, *moves, lambda: None)
-
-
-@seeks
-@LONG
-@pytest.mark.criu
 @either_input
 def test_seeks_hold_across_a_suspension_and_a_new_engine(cluster, place, way):
     def suspend():

@@ -8,7 +8,6 @@ import random
 import signal
 import sys
 import time
-from contextlib import nullcontext
 from pathlib import Path
 
 import omcore
@@ -20,7 +19,6 @@ from tests.generated.draw import EVENTS, TOPICS, adopted, draw, large, sharing
 from tests.generated.hosts import Hosts
 from tests.generated.resumes import steps as resumes
 from tests.generated.steps import parse, show, split
-from tests.support.pipes import wide_pipes
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -116,7 +114,7 @@ def main():
     os.chdir("/")
     minutes = asked.minutes or (float("inf") if asked.seeds or asked.replay else 1)
     print(f"omview of {Path(omcore.__file__).parents[1]}, as {pwd.getpwuid(os.getuid()).pw_name}", flush=True)
-    with nullcontext() if os.getuid() else wide_pipes(), Hosts(asked.streamed, own=asked.separate) as hosts:
+    with Hosts(asked.streamed, own=asked.separate) as hosts:
         campaign, end = Campaign(hosts, asked.patience, asked.shrink), time.monotonic() + 60 * minutes
         try:
             for label, steps in itertools.takewhile(lambda _: time.monotonic() < end, cases):

@@ -80,7 +80,7 @@ class Drawer:
                 (
                     "move",
                     chance.choice(NODES),
-                    chance.choice(("plain",) * 6 + ("verified",) * 3 + ("lazy", "busy", "busy")),
+                    chance.choice(("plain",) * 7 + ("verified",) * 3 + ("busy", "busy")),
                 )
             )
 

@@ -22,7 +22,7 @@ _OF_HOMES_FILES = (("seal_file", "EPERM", "EINVAL"), ("rename", "EACCES", "ENOEN
 def comparable(steps):
     """The steps without those that the rules below leave out."""
     kept = _without_what_a_restart_cannot_repeat(_without_unseen_state_of_timers(steps))
-    kept = _with_one_connection_over_a_restart(_without_inexact_lazy_moves(kept))
+    kept = _with_one_connection_over_a_restart(kept)
     for rule in (_faults_of_parts_not_fixed_yet, _what_is_different_for_a_part):
         kept = [step for step, left, leaving in _with_parts(kept) if not (leaving and rule(step, left, leaving, kept))]
     return kept
@@ -140,13 +140,6 @@ def _without_unseen_state_of_timers(steps):
     unseen = {(step[0], "timer_delete", step[2]) for step in expired}
     unseen |= {(step[0], "handle", step[6], how) for step in expired if step[5] != "0" for how in ("ignore", "default")}
     return [step for step in steps if step not in unseen]
-
-
-def _without_inexact_lazy_moves(steps):
-    """what-is-carried.md: a lazy move does not see an unused protection key.  move-rules.md: timers are late."""
-    if not any(step[1:2] == ("key_allocate",) or step[1:] == ("begin_change", "timers") for step in steps):
-        return steps
-    return [(*step[:2], "plain") if step[0] == "move" and step[2] == "lazy" else step for step in steps]
 
 
 def _with_one_connection_over_a_restart(steps):

@@ -272,11 +272,10 @@ class Job(Plain):
         if how == "suspended":
             self._suspend()
         client, to = self.hosts.client, self._other(self._id, node)
-        how = "plain" if how == "lazy" and os.getuid() else how  # only root's jobs move lazily
         how = "plain" if how == "verified" and not hasattr(Pace(), "verify") else how  # an older checkout
         pace = Pace(verify=True) if how == "verified" else Pace()
         copies = "copy" in self.options and not (self.hosts.own or any(step[0] == "part" for step in self.steps))
-        request = client.migrate(self._id, to, files="check" if copies else None, pace=pace, lazy=how == "lazy")
+        request = client.migrate(self._id, to, files="check" if copies else None, pace=pace)
         self._try("move" if how == "plain" else f"move {how}", self._busy(request) if how == "busy" else request)
         if how == "frozen" and (node := self._node_of(self._id)) != NODES[0]:
             self._freeze(node)

@@ -3,7 +3,7 @@
 start terminal            an option of the start: terminal, file, append (its output), descriptor, nohup,
                           copy or live (its parts' /tmp, or else its own), sharing, adopted (not by `omview run`)
 /a map_anonymous 3 2 shared 5
-move node2 plain          also verified, lazy, suspended first, frozen afterwards, or busy: operations run meanwhile
+move node2 plain          also verified, suspended first, frozen afterwards, or busy: operations run meanwhile
 rollback node2 restored   a move that fails at one of `POINTS`
 part /a node3             the process leaves its job, or moves on if it has left
 checkpoint

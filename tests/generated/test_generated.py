@@ -74,7 +74,7 @@ def test_a_difference_is_found_and_shrunk():
 
 
 FOUND = (
-    "/ begin_wait w poll forever; / fork a bare; part /a node1; move node2 lazy",
+    "/ begin_wait w poll forever; / fork a bare; part /a node1; move node2 plain",
     "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / close 15; / open 16 tmp/b r; move node3 plain; "
     "/ close 11; move node2 plain; move node1 plain",
     "/ named_pipe tmp/b; / open 11 tmp/b r; / open 15 tmp/b append; / write 15 8 4; / close 15; / open 16 tmp/b r; "
@@ -100,7 +100,7 @@ FOUND = (
     "/ open 14 work/a rw; / flock 14 write",
     "/ named_pipe tmp/b; / open_input 15 tmp/b; / remove tmp/b; move node2 plain; / read 15 3",
     "/ tcp_pair 10 17; / shutdown 10 1; move node3 plain; / write 17 8 1; / look; / close 17; / look",
-    "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
+    "/ tcp_pair 13 17; move node2 plain; / write 13 8 1",
     "move node3 plain; / listen 15 tmp/b packet; rollback node3 killed; / put tmp/b 3 10 now",
     "/ listen 14 tmp/b packet; move node3 plain; rollback node3 killed; / remove tmp/b",
     "/ fork b bare; /b listen 12 work/a datagram; / connect 12 work/a; part /b node2; / write 12 1 3",
@@ -123,7 +123,7 @@ FOUND = (
     "/ create 10 tmp/b rw 12288 7; / map_file 0 1 private rx 10 0; move node3 plain; / write_at 10 100 3",
     "/ create 10 work/b rw 12288 7; / map_file 0 1 private rx 10 0; rollback node3 sent; / write_at 10 100 3",
     "/ fork b bare; /b nameless 11 work 20487 6; /b map_file 8 1 shared rx 11 1; move node2 plain; part /b node3",
-    "/ create 11 tmp/a rw 20487 6; / map_file 9 4 shared rx 11 0; move node3 lazy",
+    "/ create 11 tmp/a rw 20487 6; / map_file 9 4 shared rx 11 0; move node3 plain",
     "/ map_anonymous 7 4 private 1; / lock_page 8; / fork b inheriting; /b lock_page 8; move node2 plain",
     "/ listen 14 work/b datagram; / remove work/b; / listen 12 work/b datagram; / close 12; rollback node1 killed",
     "/ listen 14 work/b stream; / remove work/b; / listen 12 work/b stream; / close 12; move node2 plain",
@@ -157,8 +157,6 @@ def test_what_it_has_found_stays_fixed(who):
 @pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64")
 def test_what_cannot_move_is_refused_before_it_is_frozen():
     cases = {
-        "/ named_pipe tmp/b; / open 13 tmp/b r; move node1 lazy": "its memory cannot follow",
-        "/ create 10 work/a rw 9 7; / flock 10 write; move node1 lazy": "its memory cannot follow",
         "/ create 12 tmp/c r 0 7; / lease 12 write; move node2 plain": "it has a lease on",
         "/ fork a inheriting; part /a node1; /a fork b inheriting; part /a/b node2": "it belongs to a worker",
     }

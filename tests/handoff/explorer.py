@@ -110,7 +110,7 @@ class Bounds(msgspec.Struct, frozen=True):
     drops: int = 0  # a person gives up a job whose owner is not heard of, or that is lost by somebody's word
     liar: bool = False
     locks: bool = False  # only one pod at a time: kill, then restore
-    part: bool = False  # a lazy move: the dest's images are of use only with the source's copy
+    part: bool = False  # a streamed move: the dest's images are of use only with the source's copy
     noted: bool = False  # a dest's disk hears of a grant before the copy runs
     crashing: str = "hsd"  # which nodes may crash
     eager: bool = False  # local acts end at once (crashes still come between): far fewer orders
@@ -499,7 +499,7 @@ class Explorer:
         node, record = self.node(world, i), self.held(world, i)
         if epoch not in node.images:
             return world
-        # The images of a lazy move are worth nothing without the source's copy.
+        # The images of a streamed move are worth nothing without the source's copy.
         useless = record is not None and record.part and (record.state is CopyState.GONE or not node.pods)
         if not useless and (not record or record.state not in (CopyState.ENDED, CopyState.FROZEN)):
             self._check_destroy(world, epoch, "images")

@@ -16,9 +16,9 @@ OTHER_SESSION = b"x" * 16
 class Stage(Room):
     """`stuck` has kinds of messages that get lost, kinds of actions that never end, and syncs that do not return."""
 
-    def __init__(self, *stuck, fail=(), lazy=False, locks=False, promised=False):
+    def __init__(self, *stuck, fail=(), streamed=False, locks=False, promised=False):
         self.stuck, self.locks, self.promised = set(stuck), locks, promised
-        super().__init__(*fail, lazy=lazy)
+        super().__init__(*fail, streamed=streamed)
 
     def do(self, node, outputs):
         for output in outputs:
@@ -33,7 +33,7 @@ class Stage(Room):
             case PreparePod(session=session) if self.promised:
                 self.tell(node, PodPrepared(session, "there", b"key", promised=True))
             case SendSeal(session=session):
-                self.tell(D, StreamSealed(session, locks=self.locks, part=self.lazy))
+                self.tell(D, StreamSealed(session, locks=self.locks, part=self.streamed))
             case _:
                 super().work(node, output)
 

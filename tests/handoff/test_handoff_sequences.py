@@ -309,8 +309,8 @@ def test_a_doubt_can_be_dropped() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_nobody_is_asked_about_a_lazy_job_whose_both_copies_are_gone(late: bool) -> None:
-    room = Room(lazy=True)
+def test_nobody_is_asked_about_a_streamed_job_whose_both_copies_are_gone(late: bool) -> None:
+    room = Room(streamed=True)
     _committed_but_unheard(room)
     room.reboot(D)
     room.cut = set()

@@ -205,24 +205,24 @@ def test_a_destination_repeats_that_it_waits_for_the_locks():
     assert stage.runs_at(D, 2)
 
 
-@pytest.mark.parametrize("lazy", [False, True])
-def test_images_are_kept_after_a_failed_restore_only_if_they_are_the_whole_job(lazy):
-    stage = move_until(m.Voided, fail=["restore"], lazy=lazy)
-    assert stage.parts[D].state is (CopyState.GONE if lazy else CopyState.VOID)
-    assert stage.all(o.DeleteImages) == [o.DeleteImages(JOB, MOVE)] * lazy
+@pytest.mark.parametrize("streamed", [False, True])
+def test_images_are_kept_after_a_failed_restore_only_if_they_are_the_whole_job(streamed):
+    stage = move_until(m.Voided, fail=["restore"], streamed=streamed)
+    assert stage.parts[D].state is (CopyState.GONE if streamed else CopyState.VOID)
+    assert stage.all(o.DeleteImages) == [o.DeleteImages(JOB, MOVE)] * streamed
 
 
-@pytest.mark.parametrize(("lazy", "state"), [(False, CopyState.RESTORING), (True, CopyState.GONE)])
-def test_a_restart_restores_again_only_from_whole_images(lazy, state):
-    record = move_until(o.StartRestore, lazy=lazy).parts[D].held
+@pytest.mark.parametrize(("streamed", "state"), [(False, CopyState.RESTORING), (True, CopyState.GONE)])
+def test_a_restart_restores_again_only_from_whole_images(streamed, state):
+    record = move_until(o.StartRestore, streamed=streamed).parts[D].held
     dest = empty()
     outputs = dest.handle(i.EngineRestarted(record, i.Facts(images=MOVE)), 0.0)
     assert dest.state is state
-    assert (o.StartRestore(JOB, MOVE, MOVE) in outputs) is not lazy
+    assert (o.StartRestore(JOB, MOVE, MOVE) in outputs) is not streamed
 
 
 def test_a_job_whose_memory_died_with_its_source_is_not_restored():
-    source = move_until(m.Ready, lazy=True).parts[S]
+    source = move_until(m.Ready, streamed=True).parts[S]
     source.handle(i.CopyDied(FIRST), 0.0)
     source.handle(got(H, m.Abort, dest=D), 0.0)
     assert (source.state, source.held.end.how) == (CopyState.ENDED, How.KILLED)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux import cgroups, freezer, procfs
+from omcore.host.linux import cgroups, procfs
 from omcore.pods.control import guest_limits
 from omcore.users.cgroups import of_process
 
@@ -44,11 +44,6 @@ def test_a_hierarchy_that_is_not_mounted_has_no_group(machine, mounts, own):
     machine(mounts, own)
     with pytest.raises(LookupError):
         cgroups.group_of("self", "cpu")
-
-
-def test_the_freezer_uses_version_2(machine):
-    machine(V1 + V2, "", "1:cpu,cpuacct:/a\n0::/b\n")
-    assert freezer._place(7, "job") == Path("/cg/two/b/omview-job")
 
 
 def test_a_job_joins_only_visible_groups_that_differ_from_the_engines(machine):

@@ -34,11 +34,11 @@ def travelled(first, *others, mode="auto"):
     return history
 
 
-def codes(history, dest, lazy=False, **use):
+def codes(history, dest, **use):
     source, dest = (
         Machine("x86_64", "6.1", "", "", (4, 2), "", (), processor=str(one)) for one in (history.last, dest)
     )
-    return [check.code for check in compare(source, dest, ProcessorUse(str(history), **use), lazy)]
+    return [check.code for check in compare(source, dest, ProcessorUse(str(history), **use))]
 
 
 @pytest.mark.parametrize(
@@ -59,9 +59,8 @@ def test_where_a_job_may_go(history, dest, code):
     assert codes(history, dest) == [code]
 
 
-def test_what_needs_no_measure_also_moves_lazily_or_under_a_sanitizer():
-    assert codes(travelled(HASWELL), BROADWELL, lazy=True, untraceable="a 1 is built so") == ["cpu_differs"]
-    assert codes(travelled(HASWELL), XEON, lazy=True) == ["cpu"]
+def test_what_needs_no_measure_also_moves_under_a_sanitizer():
+    assert codes(travelled(HASWELL), BROADWELL, untraceable="a 1 is built so") == ["cpu_differs"]
     assert codes(travelled(BROADWELL), HASWELL, untraceable="a 1 is built so") == ["cpu"]
     assert codes(travelled(XEON), HASWELL, avx512="python3 1") == ["cpu"]
     assert codes(travelled(XEON), ZEN4, avx512="python3 1") == ["cpu_differs"]

@@ -72,7 +72,7 @@ def test_each_entry_of_a_release_has_its_declared_type_and_is_written_with_the_s
 def test_the_facts_of_a_checkpoint_are_those_of_a_job_that_was_saved_in_its_pod(images):
     facts = SavedFacts.of(criu_images.read_relay(images))
     assert facts.last > 1
-    assert not any((facts.outsider, facts.lazy, facts.streamed, facts.family))
+    assert not any((facts.outsider, facts.streamed, facts.family))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.jobs.move_terms import MoveTerms
-from omcore.moves.driver.ahead import BYTES_PER_S
 from omcore.moves.driver.forecast import (
     AROUND_S,
     FIXED_S,
@@ -24,7 +23,7 @@ from omcore.moves.driver.forecast import (
     share,
 )
 from omcore.moves.driver.move_times import MoveTimes
-from omcore.moves.driver.past_times import DurationParts, Factors, Learned
+from omcore.moves.driver.past_times import Factors, Learned
 from omcore.protocol.messages import Examined
 from omcore.protocol.messages.moves import Counts
 from omcore.types import LoadSample, Movable, NodeId, NodeInfo, NodeState, NodeView, replace
@@ -78,12 +77,6 @@ def test_all_takes_longer_on_a_busy_node() -> None:
     freeze, total = expected(600_000_000, 1, 300_000_000, crowd=3.0)
     assert (freeze.fixed_s, freeze.size_s) == pytest.approx((3.0 * FIXED_S, 3.0))
     assert (total.fixed_s, total.size_s) == pytest.approx((3.0 * (FIXED_S + AROUND_S), 4.5))
-
-
-def test_a_lazy_move_freezes_for_no_memory_and_takes_as_long() -> None:
-    freeze, total = expected(1 << 30, 1, lazy=True)
-    assert freeze == DurationParts(FIXED_S, 0.0)
-    assert total.size_s == (1 << 30) / BYTES_PER_S
 
 
 def test_a_forecast_heeds_load_and_earlier_moves() -> None:

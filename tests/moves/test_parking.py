@@ -161,13 +161,6 @@ async def test_only_the_source_of_an_open_move_may_park_images(ash: Engine, birc
     assert parked_files(ash, home) == []
 
 
-async def test_parking_is_for_plain_moves(ash: Engine, birch: Engine, root: Path) -> None:
-    await pair(ash, birch)
-    home, _ = await locking(ash, root / "stop")
-    with pytest.raises(Refused, match="cannot be parked"):
-        await ash.client.migrate(home.id, "birch", lazy=True, park=True)
-
-
 @pytest.mark.long
 async def test_slow_nodes_get_more_time_to_park_images(
     ash: Engine, birch: Engine, cedar: Engine, root: Path, monkeypatch: pytest.MonkeyPatch

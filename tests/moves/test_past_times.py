@@ -15,12 +15,12 @@ A, B, C = NodeId("aa" * 32), NodeId("bb" * 32), NodeId("cc" * 32)
 SMALL, LARGE = DurationParts(0.1, 0.02), DurationParts(0.1, 2.0)
 
 
-def learn(seen: PastTimes, parts: DurationParts, took: float, now: float = 0.0, lazy: bool = False) -> None:
-    seen.learn((A, B, lazy), (parts, parts), (took, took), now)
+def learn(seen: PastTimes, parts: DurationParts, took: float, now: float = 0.0) -> None:
+    seen.learn((A, B), (parts, parts), (took, took), now)
 
 
 def freeze(seen: PastTimes, parts: DurationParts, now: float = 0.0, source: NodeId = A, dest: NodeId = B) -> float:
-    return seen.of((source, dest, False), now).freeze.of(parts)
+    return seen.of((source, dest), now).freeze.of(parts)
 
 
 def test_who_knows_nothing_expects_what_the_formulas_say() -> None:
@@ -51,18 +51,16 @@ def test_the_way_back_serves_until_something_went_there_itself() -> None:
     seen = PastTimes()
     learn(seen, SMALL, 1.0)
     assert freeze(seen, SMALL, 0.0, B, A) == freeze(seen, SMALL, 0.0, A, B)
-    seen.learn((B, A, False), (SMALL, SMALL), (0.12, 0.12), 0.0)
+    seen.learn((B, A), (SMALL, SMALL), (0.12, 0.12), 0.0)
     assert freeze(seen, SMALL, 0.0, B, A) == pytest.approx(0.12)
     assert freeze(seen, SMALL, 0.0, A, C) == pytest.approx(0.12)
 
 
-def test_freeze_and_total_and_lazy_moves_are_different_matters() -> None:
+def test_freeze_and_total_are_different_matters() -> None:
     seen = PastTimes()
-    learn(seen, SMALL, 1.0, lazy=True)
+    seen.learn((A, B), (SMALL, LARGE), (0.12, 9.0), 0.0)
     assert freeze(seen, SMALL) == pytest.approx(0.12)
-    seen.learn((A, B, False), (SMALL, LARGE), (0.12, 9.0), 0.0)
-    assert freeze(seen, SMALL) == pytest.approx(0.12)
-    assert seen.of((A, B, False), 0.0).total.of(LARGE) > 3.0
+    assert seen.of((A, B), 0.0).total.of(LARGE) > 3.0
 
 
 def test_what_was_learned_fades() -> None:
@@ -76,9 +74,9 @@ def test_what_was_learned_fades() -> None:
 def test_it_does_not_grow_without_bound() -> None:
     seen = PastTimes()
     for number in range(MOST_PAIRS + 10):
-        seen.learn((NodeId(f"{number:064x}"), B, False), (SMALL, SMALL), (2.0, 2.0), 0.0)
+        seen.learn((NodeId(f"{number:064x}"), B), (SMALL, SMALL), (2.0, 2.0), 0.0)
     assert len(seen._pairs) == MOST_PAIRS
-    assert seen.of((NodeId(f"{0:064x}"), B, False), 0.0) == NOTHING == Learned()
+    assert seen.of((NodeId(f"{0:064x}"), B), 0.0) == NOTHING == Learned()
 
 
 numbers = st.floats(allow_nan=True, allow_infinity=True)
@@ -90,6 +88,6 @@ def test_no_figures_break_it(moves: list[tuple[float, float, float, float]]) -> 
     seen = PastTimes()
     for fixed, size, took, now in moves:
         learn(seen, DurationParts(fixed, size), took, now)
-    found = seen.of((A, B, False), 0.0)
+    found = seen.of((A, B), 0.0)
     for factor in (found.freeze.fixed, found.freeze.size, found.total.fixed, found.total.size):
         assert abs(factor) <= math.log(MOST)

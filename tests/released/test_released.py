@@ -21,6 +21,8 @@ HERE = Path(__file__).parent
 STATES = sorted(path.name for path in HERE.glob("state-*.tar.xz"))
 PROMISED = set((HERE / f"surface-{LATEST}.txt").read_text("utf-8").splitlines())
 PRINTED = {line for line in PROMISED if line.startswith("printed ")}
+RETIRED = ("CheckNeeds.lazy", "Examine.lazy")
+"""Optional fields that nobody sends any more.  A receiver of the last release uses their defaults."""
 as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="it takes root and CRIU")
 
 
@@ -31,7 +33,7 @@ def test_commands_settings_keys_and_the_client_are_all_there() -> None:
     assert sorted(PROMISED - PRINTED - offered) == []
 
 
-def test_messages_have_only_gained_optional_fields() -> None:
+def test_messages_have_gained_and_lost_only_optional_fields() -> None:
     """They pass between releases during an update."""
     released, today = set((HERE / f"messages-{LATEST}.txt").read_text("utf-8").splitlines()), messages.lines()
     # These name a file policy only in new work, which does not pass between releases.
@@ -40,7 +42,8 @@ def test_messages_have_only_gained_optional_fields() -> None:
     today = {line.replace("'auto' | ", "") if line.startswith(policies) else line for line in today}
     # Only a job of today's release sends more, and only a home of today's release starts one.
     today = {line.replace("=131072", "=32768") if line.startswith("TaskDone.") else line for line in today}
-    assert sorted(released - today) == []
+    retired = {line for line in released if line.partition(":")[0] in RETIRED and line.endswith("optional")}
+    assert sorted(released - today) == sorted(retired)
     records = {line.partition(".")[0] for line in released}
     assert [line for line in today - released if line.partition(".")[0] in records and line.endswith("required")] == []
 

@@ -34,10 +34,10 @@ async def test_a_job_whose_moves_fail_is_sent_again_and_again_and_in_other_ways(
     await pair(ash, birch)
     job = await started(birch)
     real = Migrator.migrate
-    tries: list[tuple[Any, Any, Any]] = []
+    tries: list[tuple[Any, Any]] = []
 
     async def unsteady(self: Migrator, request: Migrate, *args: object, **more: object) -> MoveResult:
-        tries.append((request.lazy, request.tcp, more["max_freeze_s"]))
+        tries.append((request.tcp, more["max_freeze_s"]))
         if len(tries) < 6:
             raise PeerUnreachable("ash did not answer.")
         return await real(self, request, *args, **more)  # type: ignore[arg-type]
@@ -46,8 +46,8 @@ async def test_a_job_whose_moves_fail_is_sent_again_and_again_and_in_other_ways(
     views = await drained(birch, "birch", "shutdown", 60.0)
     assert states(views[-1]) == {job: Leaving.LEFT}
     assert owner(birch, job) == "ash"
-    assert {(lazy, tcp) for lazy, tcp, _ in tries} == {(False, ""), (False, "close"), (None, "")}
-    assert all(0 < most_s <= 30 for _, _, most_s in tries)  # half of what is left
+    assert {tcp for tcp, _ in tries} == {"", "close"}
+    assert all(0 < most_s <= 30 for _, most_s in tries)  # half of what is left
 
 
 async def test_what_cannot_change_holds_no_machine_up(ash: Engine, birch: Engine) -> None:

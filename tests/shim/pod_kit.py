@@ -55,7 +55,7 @@ class Rig:
         return process
 
     def heard(self):
-        self.pod.engine.link.send(None, stopped=0, status=None, quiet=True, lost=False)
+        self.pod.engine.link.send(None, stopped=0, status=None, quiet=True)
         return frames_on(self.engine)
 
     def reply(self):
@@ -86,5 +86,4 @@ class Rig:
         self.pod.dumper.rounds.end()
         self.pod.files.watch.close()
         self.pod.engine.drop()
-        self.job.pages.over()
         self.job.forget()

@@ -22,7 +22,7 @@ class Line:
         self.link = EngineConnection(shim.fileno())
 
     def send(self, relay, stopped=0, status=None, quiet=False):
-        return self.link.send(relay, stopped=stopped, status=status, quiet=quiet, lost=False)
+        return self.link.send(relay, stopped=stopped, status=status, quiet=quiet)
 
     def kinds(self, relay, **state):
         assert not self.send(relay, **state)

@@ -15,15 +15,6 @@ def held_by(pod):
     return sorted(link for _, _, link in procfs.descriptors([pod.shim_pid]))
 
 
-async def test_a_lazy_dump_without_a_page_stream():
-    async with home() as here:
-        job = await here.start(["cat"])
-        before = held_by(job.pod)
-        with pytest.raises(CheckpointFailed, match="no stream"):
-            await job.pod.dump(here.images(), 20, freezer="/none")
-        assert held_by(job.pod) == before
-
-
 async def test_a_restore_whose_criu_is_gone(monkeypatch):
     async with home() as here:
         job, images = await here.start(["cat"]), here.images()

@@ -109,13 +109,12 @@ def test_a_parts_signals_to_its_parent_are_collected(rig, shim):
 @pytest.mark.parametrize(
     "place",
     [
-        lambda pod, fd: (pod.job.pages, {"status": fd}, pod.reaper, "pages_ready"),
         lambda pod, fd: (pod.dumper.rounds, {"fd": fd}, pod.dumper.rounds, "serve"),
         lambda pod, fd: (pod.files.watch, {"fd": fd}, pod.files.watch, "hear"),
         lambda pod, fd: (pod.dumper.criu_calls, {"fd": fd}, pod.dumper.criu_calls, "serve"),
         lambda pod, fd: (pod.job.tracer, {"recorder": idle_recorder(fd)}, pod.job.tracer, "serve"),
     ],
-    ids=["pages", "rounds", "watch", "criu", "trap"],
+    ids=["rounds", "watch", "criu", "trap"],
 )
 def test_a_helper_gets_what_comes_on_its_descriptor(rig, shim, place):
     rig.run()

@@ -67,9 +67,9 @@ def mapping(start=0x10000, size=PAGE, rights="rw-p", path="", flags="", inode=0,
     return procfs.Mapping(line.encode(), details.encode(), flags)
 
 
-def tree(*children, frozen=False, **known):
+def tree(*children, **known):
     tasks = procfs.stats(child.pid for child in children)
-    return ProcessTree(tasks[0].pid if tasks else 0, rootless=False, frozen=frozen, tasks=tasks, **known)
+    return ProcessTree(tasks[0].pid if tasks else 0, rootless=False, tasks=tasks, **known)
 
 
 def until(condition):

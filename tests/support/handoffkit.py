@@ -52,9 +52,9 @@ FATE = {"prepare", "dump", "ship", "restore", "sync"}
 class Room:
     """Three nodes and a network in order; `fail` names what goes wrong, `cut` the (from, to) pairs that are cut."""
 
-    def __init__(self, *fail: str, lazy: bool = False) -> None:
+    def __init__(self, *fail: str, streamed: bool = False) -> None:
         assert set(fail) <= FATE
-        self.lazy = lazy
+        self.streamed = streamed
         self.fail = set(fail)
         self.cut: set[tuple[str, str]] = set()
         self.now = 0.0
@@ -98,7 +98,7 @@ class Room:
             case StartDump(epoch=m) if "dump" in self.fail:
                 self.tell(node, DumpFailed(m, "io_uring is in use", "run it without"))
             case StartDump(epoch=m):
-                self.tell(node, DumpDone(m, part=self.lazy))
+                self.tell(node, DumpDone(m, part=self.streamed))
             case StartShip(dest=to, session=s) if "ship" in self.fail:
                 self.tell(to, StreamBroken(s, "tmpfs is full"))
             case StartShip(epoch=m):

@@ -40,7 +40,6 @@ TASK = {
     "ballast_bytes": 0,
     "free_bytes": None,
     "ahead": True,
-    "pages": "",
     **dict.fromkeys(["wait_s", "idle_s", "stall_s"], PATIENCE_S),
 }
 
@@ -137,7 +136,7 @@ def test_files_that_grow_count_towards_the_most_files(stream, monkeypatch):
 
 def test_a_frame_that_is_too_long_is_refused_by_its_header(stream):
     stream.socket.sendall(HEADER.pack(LIMITS[DATA] + 1, DATA))
-    stream.source.cut()
+    stream.socket.shutdown(socket.SHUT_RDWR)
     with pytest.raises(TransferError, match="unexpected frame"):
         stream.dest.receive(DATA)
 

@@ -12,7 +12,6 @@ import pytest
 from omcore.transfer import page_server
 from omcore.transfer import send as sending
 from omcore.transfer.frames import DATA, GROWING, GROWN, MANIFEST, MAX_EXTRA, READY, TO_SOURCE, TransferError
-from omcore.transfer.lazy_pages import call_pod
 from omcore.transfer.send import send, send_files, send_growing
 from tests.transfer.kit import HOST, KEY, PATIENCE_S, TRANSFER, frames, lines_of, quiet
 
@@ -84,7 +83,6 @@ def test_a_seal_that_is_too_large_is_not_sent(stream):
             "directory": str(stream.path),
             "stall_s": PATIENCE_S,
             "compress": "off",
-            "pages": "",
             "streamed": False,
             **dict.fromkeys(["ballast_bytes", "expect_bytes", "rate"], 0),
         }
@@ -110,7 +108,8 @@ def serve(stream, said, *lines):
     def say(event):
         reports.append(event)
         if event == "serving" and said is not None:
-            criu = stream.enter_context(call_pod(str(stream.path), "memory.sock"))
+            criu = stream.enter_context(socket.socket(socket.AF_UNIX))
+            criu.connect(f"/proc/self/fd/{stream.directory}/memory.sock")
             criu.sendall(said)
             criu.shutdown(socket.SHUT_WR)
 

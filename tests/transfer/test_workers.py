@@ -13,8 +13,6 @@ from omcore.transfer.stream import ImageSender, new_ticket
 from omcore.transfer.workers import ForkServer, Worker
 from tests.transfer.kit import HOST
 
-TASK = {"pages": ""}
-
 
 def report(event, **fields):
     return json.dumps({"event": event, **fields}).encode() + b"\n"
@@ -65,7 +63,7 @@ async def saying():
 
 async def started(server, on_progress=None):
     worker = Worker(server, None, on_progress)
-    await worker.start(TASK)
+    await worker.start({})
     return worker
 
 

@@ -85,13 +85,10 @@ class Hosts:
         wait_for(lambda: log.exists() and "READY" in log.read_text(), 120)
         return log.read_text().split()[1]
 
-    def bare_hop(self, source: int, pids: list[str], how: str = "") -> float:
-        """Move these from one of two hosts to the other with nothing but CRIU; seconds from first dump to last end.
-
-        `how`: "lazy-", their memory follows; this returns when all of it is there.
-        """
+    def bare_hop(self, source: int, pids: list[str]) -> float:
+        """Move these from one of two hosts to the other with nothing but CRIU; seconds from first dump to last end."""
         sender, target = self.status.hosts[source], self.status.hosts[1 - source]
-        receive = (f"{how}receive", target.address, BARE_IMAGES, str(len(pids)))
+        receive = ("receive", target.address, BARE_IMAGES, str(len(pids)))
         receiver = subprocess.Popen(
             self.words(target.name, PYTHON, str(PROGRAMS / "bare_hop.py"), *receive),
             stdin=subprocess.DEVNULL,
@@ -100,9 +97,7 @@ class Hosts:
         )
         assert receiver.stdout is not None
         receiver.stdout.readline()
-        said = self.on(
-            sender.name, PYTHON, str(PROGRAMS / "bare_hop.py"), f"{how}send", target.address, BARE_IMAGES, *pids
-        )
+        said = self.on(sender.name, PYTHON, str(PROGRAMS / "bare_hop.py"), "send", target.address, BARE_IMAGES, *pids)
         end = receiver.stdout.read()
         if receiver.wait(120):
             raise SystemExit("bare CRIU could not restore")

@@ -4,11 +4,11 @@ Moves a program that touches its memory all the time and measures its own freeze
 lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`programs/bare_hop.py`: dump, sendfile,
 restore).
 
-python -m tools.bench migrate [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim]
+python -m tools.bench migrate [16] [256] [1024] [ahead] [idle] [speed] [ten] [gigabit] [shim]
     [release] [comparison] [traced] [adoption] [large] [sleeping] [threads] [checks] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
-a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
+ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
 a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison;
 the speed of a traced job; the freeze of an adoption (run that as an ordinary user); jobs that fill their hosts;
 the engine of many sleeping threads, their move, and the checks of many sockets and mappings
@@ -31,7 +31,6 @@ from pathlib import Path
 
 from omcore.setup import lab
 from tests.released.unpack import LATEST, unpack
-from tests.support.pipes import wide_pipes
 from tools.bench import many
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Part, Unavailable, chosen, gaps, hosts, wait_for
@@ -50,7 +49,6 @@ TEN_ROUNDS = 6
 TEN_FREEZE = 0.75  # of the freeze of each where all go at once
 GIGABIT = ("tbf", "rate", "1gbit", "burst", "1mb", "latency", "50ms")
 SHIM_MIB, OWN_SHIM_MIB = 12.0, 4.6
-LAZY_MIB, LAZY_ROUNDS = 1024, 5
 BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 10.0
 IDLE_MIB = 256
 AHEAD_ROUNDS = 5
@@ -263,27 +261,6 @@ def adoption(rounds: int) -> list[Number]:
     return [beside(f"adoption and move, {IDLE_MIB} MiB", first, second, 2.5, "a move")]
 
 
-def lazy(rounds: int) -> list[Number]:
-    """Freeze of a large job whose memory follows, as it sees it itself, beside the same with CRIU's own page server."""
-    with wide_pipes() as reason, hosts(LAB, 2) as made, tempfile.TemporaryDirectory(dir=Path.home()) as room:
-        if reason:
-            raise Unavailable(f"no lazy moves here: {reason}")
-        log = Path(room) / "bare.log"
-        pid = made.start_bare(log, str(LAZY_MIB))
-        start_job(made, "ticker", LAZY_MIB)
-        ours, bare = [], []
-        for count in range(rounds):
-            quiet()
-            made.on("node1", OMVIEW, "migrate", "--lazy", "ticker", "home" if count % 2 else "node2")
-            ours.append(newest_gap(made, "ticker", count + 1))
-            quiet()
-            made.bare_hop(count % 2, [pid], "lazy-")
-            bare.append(last_gap(log.read_text, count + 1))
-    median = statistics.median(bare)
-    why = f"bare CRIU {median:.3f} s, n={len(ours)}, best {min(ours):.3f}/{min(bare):.3f}"
-    return [Number(f"freeze of a lazy job of {LAZY_MIB} MiB", statistics.median(ours), None, "s", why)]
-
-
 def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
     """Ten jobs at once, beside the same ten with bare CRIU: until the last has come, and how long each is frozen.
 
@@ -383,7 +360,6 @@ def parts() -> dict[str, Part]:
         "ahead": partial(ahead, rounds or AHEAD_ROUNDS),
         "idle": partial(idle, rounds or AHEAD_ROUNDS),
         "speed": partial(speed, rounds or AHEAD_ROUNDS),
-        "lazy": partial(lazy, rounds or LAZY_ROUNDS),
         "ten": partial(ten, rounds or TEN_ROUNDS),
         "gigabit": partial(ten, rounds or TEN_ROUNDS, GIGABIT),
         "shim": shim,

@@ -31,7 +31,6 @@ from tests.chaos.plan import (
     SHARERS_FROM,
     STALLS_FROM,
     STREAMED_FROM,
-    TAIL,
     TAKEOVER,
     WORKERS_FROM,
     draw,
@@ -114,7 +113,7 @@ def report(results: list[Result], seconds: float) -> int:
     print("jobs:", ", ".join(f"{n} {what}" for what, n in kinds.most_common()))
     print("faults:", ", ".join(f"{n} {what}" for what, n in actions.most_common()))
     print("steps hit:")
-    for point in (*POINTS, *TAKEOVER, *PARTING, *KILLING, *AHEAD, TAIL):
+    for point in (*POINTS, *TAKEOVER, *PARTING, *KILLING, *AHEAD):
         struck = sum(f" at {point} " in one for result in results for one in result.fired)
         print(f"  {point:<32} reached {hits[point]:>6}   struck {struck:>4}")
     doubled = sum("two copies ran" in word or word.startswith("deed") for word in words)

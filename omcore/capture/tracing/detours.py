@@ -36,9 +36,7 @@ class Detours:
     def __init__(self) -> None:
         self._spared: dict[tuple[str, int], bool] = {}  # by process and address: many threads wait at the same place
 
-    def restart(
-        self, thread: int, registers: bytes, number: int, instead: tuple[int, list[int]], frozen: bool = False
-    ) -> None:
+    def restart(self, thread: int, registers: bytes, number: int, instead: tuple[int, list[int]]) -> None:
         """Have a thread make the call `instead` when it resumes; raises SeizeError or OSError.
 
         If the process cannot have a detour, the thread makes its own call `number` again, with the whole timeout.
@@ -48,7 +46,7 @@ class Detours:
         back = _X86.get(registers, "pc")
         try:
             if instead[1] != own and not self._needs_none(thread, back):
-                detour = _place(thread, _X86.call + way_back(own, back), frozen)
+                detour = _place(thread, _X86.call + way_back(own, back))
                 changed["pc"] = changed["rcx"] = detour + CALL_BYTES
         except ptrace.SeizeError, OSError:
             changed = {"asked": number}
@@ -69,14 +67,12 @@ def way_back(arguments: list[int], pc: int) -> bytes:
     return b"".join(load + value for load, value in zip(_LOADS, values, strict=True)) + _JUMP
 
 
-def take_room(thread: int, size: int, frozen: bool = False) -> int:
+def take_room(thread: int, size: int) -> int:
     """Allocate `size` bytes of code space in a process.  Space is never freed: a handler may return into old code."""
     for start, used in _rooms(thread):
         if used + size <= _ROOM:
             poke(thread, start, _HEAD.pack(_MARK, used + size))
             return start + used
-    if frozen:
-        raise ptrace.SeizeError("a process in a frozen cgroup cannot map memory")
     with Agent(thread, thread) as agent:
         start = agent.map(0, _ROOM, _READ_EXECUTE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
         poke(thread, start, _HEAD.pack(_MARK, _HEAD.size + size))
@@ -84,12 +80,12 @@ def take_room(thread: int, size: int, frozen: bool = False) -> int:
     return start + _HEAD.size
 
 
-def _place(thread: int, code: bytes, frozen: bool) -> int:
+def _place(thread: int, code: bytes) -> int:
     """Return the address of this code in a process.  A loop that is interrupted at each move needs it only once."""
     for start, used in _rooms(thread):
         if (at := peek(thread, start, used).find(code)) >= 0:
             return start + at
-    at = take_room(thread, len(code), frozen)
+    at = take_room(thread, len(code))
     poke(thread, at, code)
     return at
 

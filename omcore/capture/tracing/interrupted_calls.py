@@ -74,8 +74,6 @@ _OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of n
 
 Call = tuple[int, list[int]]
 """A system call's number and its first four arguments."""
-Seen = tuple[tuple[int, ...], ...]
-"""Rows of a thread, the number of its call, and those arguments."""
 
 
 class SavedWait(Row):
@@ -113,31 +111,14 @@ class InterruptedCalls(StateKind):
         self.waits = Waits.load(ENTRY.read(tree.saved), tree.clock)
 
 
-def before_freeze(pids: Iterable[int]) -> Seen:
-    """Return the calls these processes are blocked in; a restarted call cannot be identified in a frozen cgroup."""
-    rows = []
-    for thread in (thread for pid in pids for thread in procfs.threads(pid)):
-        try:
-            if (call := _call_of(thread)) and call[0] == X86_64["restart_syscall"]:
-                call = _restarted(thread, call[1])
-        except OSError:
-            continue  # it has ended
-        if call:
-            rows.append((thread, call[0], *call[1]))
-    return tuple(rows)
-
-
 class Waits:
     """The blocking call of each thread of a job, and its deadline by the job's own clock.
 
     A thread that was stopped earlier is in restart_syscall(), which hides the original call: poll(), futex() or a
-    sleep.  The call is then looked up in `before`, an earlier `Waits`, or in `seen`, the result of `before_freeze`.
+    sleep.  The call is then looked up in `before`, an earlier `Waits`.
     """
 
-    def __init__(
-        self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None, seen: Seen = ()
-    ) -> None:
-        self._seen = {thread: (number, arguments) for thread, number, *arguments in seen}
+    def __init__(self, pids: Iterable[int] = (), clock: Clock | None = None, before: Waits | None = None) -> None:
         self._calls: dict[int, Call] = {}  # by thread
         self._ends: dict[int, int] = {}
         self._sleeps: dict[int, int] = {}  # how often each had gone to sleep when we looked
@@ -184,8 +165,7 @@ class Waits:
                 return
             interrupted = thread in self._stood or (call is not None and call[0] == X86_64["restart_syscall"])
             if call and call[0] == X86_64["restart_syscall"]:
-                seen = self._seen.get(thread)
-                call = seen if seen and seen[1] == call[1] else _restarted(thread, call[1])
+                call = _restarted(thread, call[1])
             if call is None:
                 return
             length = timeout_of(thread, *call)
@@ -222,18 +202,6 @@ class Waits:
                     del self._ends[thread]
             except OSError:
                 continue  # it has ended
-
-    def use_remainders(self) -> None:
-        """Take deadlines from sleep remainders, for a job whose cgroup freeze has hidden how long its threads waited.
-
-        A sleep that asked for its remaining time has got it by now.  Other calls wait all their time once more.
-        """
-        for thread in self._ends:
-            if self.clock and (place := _remainder_at(*self._calls[thread])):
-                try:
-                    self._ends[thread] = self.clock.now() + max(0, _span(thread, place))
-                except OSError:
-                    continue  # it has ended
 
     def endangered(self, pids: Iterable[int]) -> bool:
         """Return whether a failed dump, after which CRIU resumes the job at once, would interrupt a system call.
@@ -438,7 +406,7 @@ def _write_remainder(thread: int, place: int, left: int) -> None:
         if _span(thread, place) < _ENDLESS:
             pod_processes.poke(thread, place, struct.pack("qq", *divmod(left, _SECOND)))
     except OSError:
-        return  # the page of a lazy move has not arrived; it holds what was left at the freeze
+        return  # it has ended
 
 
 def _put_below_stack(thread: int, data: bytes) -> int:

@@ -125,15 +125,14 @@ def _ask_to_stop(pid: int) -> int:
 
 
 def forget(
-    found: list[pod_processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, news: ChildNews
+    found: list[pod_processes.Task], asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews
 ) -> list[int]:
     """Wait until these processes stop, undo the SIGCHLD and EINTR that this causes, and return the stopped PIDs.
 
-    `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted; `frozen`: a cgroup holds
-    the job instead of a signal.
+    `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted.
     """
     until = time.monotonic() + _STANDS_S
-    standing = [task.pid for task in found if frozen or task.state == "T" or wait_until_stopped(task.pid, until)]
+    standing = [task.pid for task in found if task.state == "T" or wait_until_stopped(task.pid, until)]
     for pid in standing:  # all are stopped now, so no further SIGCHLD can arrive
         told = pod_processes.pending(pid, SIGCHLD)
         for thread in {*waits.of(pid), *([pid] if told else [])}:
@@ -141,7 +140,7 @@ def forget(
                 ptrace.hold(thread)
                 try:
                     arrive(thread, until)
-                    wait_on(thread, waits, frozen)
+                    wait_on(thread, waits)
                     if told and thread == pid:
                         _drop_stop_report(thread, asleep, news)
                 finally:
@@ -186,7 +185,7 @@ def arrive(thread: int, until: float = 0.0) -> int:
     return status
 
 
-def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -> None:
+def wait_on(thread: int, waits: interrupted_calls.Waits) -> None:
     """Make a held thread restart the system call that the stop interrupted; x86-64 only, see `interrupted_calls.py`."""
     machine = ptrace.MACHINES.get(os.uname().machine)
     if machine is None or "asked" not in machine.places:
@@ -196,11 +195,11 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
     number = waits.number(thread, machine.get(now, "asked"), arguments)
     if result == _EINTR:
         if (call := waits.again(thread, number, arguments)) is not None:
-            waits.detours.restart(thread, now, waits.own_number(thread, number), call, frozen)
+            waits.detours.restart(thread, now, waits.own_number(thread, number), call)
     elif pc + CALL_BYTES == rcx and waits.was_in(thread, (result, arguments)):
         if code := interrupted_calls.restart_code(result, arguments):
             ptrace.set_registers(thread, machine.put(now, asked=result, result=code, pc=rcx))
-    elif not frozen and short_calls.is_short(thread, number, arguments, result, pc, rcx):
+    elif short_calls.is_short(thread, number, arguments, result, pc, rcx):
         try:
             short_calls.finish(thread, number, arguments, now)
         except (ptrace.SeizeError, OSError) as error:  # the process may be forbidden to map executable memory

@@ -89,7 +89,7 @@ def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: P
         started=time.time() - about.age_s,
         tty=about.tty,
     )
-    meta = replace(meta, locked=about.locked, ties=replace(of.ties, lazy=False), files=of.files, wishes=of.wishes)
+    meta = replace(meta, locked=about.locked, ties=of.ties, files=of.files, wishes=of.wishes)
     meta = replace(meta, part_of=of.id, deputy=saved.deputy, known_as=saved.known_as, began=saved.output_starts)
     jobs.homes_store.save(meta, True)
     home = jobs.new_home(meta, jobs.context.me, record.token)

@@ -39,7 +39,7 @@ def open_real(which: Region, pids: list[int]) -> int:
 def _copy(file: nameless.NamelessFile) -> int:
     with open(os.memfd_create(file.path.removeprefix(nameless.MEMFD)[-60:]), "r+b", buffering=0) as copy:
         reading = contents.PageReader(True, lambda offset, data: store_whole(copy.fileno(), data, offset))
-        with Helpers(frozen=False) as helpers:
+        with Helpers() as helpers:
             reading.read(file, helpers)
         copy.truncate(reading.size)
         return os.dup(copy.fileno())

@@ -40,7 +40,7 @@ def rehearse(pids: list[int]) -> None:
 
 def remap(pids: list[int], files: dict[Region, str], commit: bool = True) -> None:
     """Replace regions with the files at these paths.  Raises HalfDone, or OSError or SeizeError if nothing changed."""
-    with Helpers(frozen=False) as helpers:
+    with Helpers() as helpers:
         change = _Change(helpers)
         try:
             for which, pid, one in list(regions.mappings(pids, flags=True)):

@@ -523,7 +523,7 @@ def skip_names(directory: int) -> None:
 
 
 def transfer_memory(call: str, thread: int, address: int, data: ctypes.Array[ctypes.c_char]) -> bool:
-    """Read or write a thread's memory.  Unlike /proc/PID/mem, this waits for pages that a lazy move has yet to send."""
+    """Read or write a thread's memory.  `call` is process_vm_readv or process_vm_writev."""
     ours, theirs = struct.pack("PN", ctypes.addressof(data), len(data)), struct.pack("QN", address % 2**64, len(data))
     one = ctypes.c_ulong(1)
     return bool(getattr(libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))

@@ -30,10 +30,8 @@ def is_plain(history: History, dest: ProcessorKind) -> bool:
     return dest.layout == history.last.layout and not history.lacking(dest) and not history.hidden(dest)
 
 
-def check(history: History, dest: ProcessorKind, lazy: bool = False) -> None:
+def check(history: History, dest: ProcessorKind) -> None:
     """Raise `Unfit` if the job must not move to processor `dest`."""
-    if lazy and not (is_plain(history, dest) and is_plain(history, history.last)):
-        raise Unfit("A job cannot move lazily between different processors", "Move it with: omview migrate --plain")
     if dest == history.last:
         return
     if basic := history.lacking(dest) & V3:

@@ -232,7 +232,7 @@ class HomeJob:
     def runs_at(self, sender: NodeId, epoch: Epoch) -> None:
         """Accept a node's report that it runs the job, if the open move was granted to that node.
 
-        A lazy move can stay open for a long time, and input must not wait for it.  The input is still kept: if that
+        Input must not wait for the end of the move, whose last message may be late.  The input is still kept: if that
         node fails, the user may return to the source's copy, which has read none of it.
         """
         book = self.machine.book

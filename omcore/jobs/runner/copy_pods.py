@@ -12,7 +12,6 @@ from typing import Any
 from omcore.errors import PodError
 from omcore.handoff.participant import Participant
 from omcore.handoff.records import CopyState, Epoch
-from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner import daemons
@@ -55,7 +54,6 @@ class CopyPods(dict[Epoch, Pod]):
         self.trial: Pod | None = None  # of a move's rehearsal in progress
         self.starter: NodeId | None = None  # the job's home, until there is a record
         self.address_lock = asyncio.Lock()  # serializes changes to who answers for the job's own address
-        self.cgroup: Path | None = None  # in which the job was frozen for a lazy move
 
     async def create(self, epoch: Epoch) -> Pod:
         """Create a pod for the job; raises `OmError` or `OSError`."""
@@ -135,8 +133,6 @@ class CopyPods(dict[Epoch, Pod]):
     async def _reap(self, pod: Pod, epoch: Epoch, address: str) -> None:
         await pod.retire()
         self._context.spawn(self._options.sweep_disk())
-        if self.cgroup is not None:
-            freezer.remove(self.cgroup)  # stays where another pod of this job is in it
         if address:
             await self._jobs.addresses.release(pod.directory, address)
         self._options.remove_cgroups(epoch)
@@ -150,8 +146,6 @@ class CopyPods(dict[Epoch, Pod]):
         address = self._jobs.records.network(self._job).address
         if pod is not None and address and not is_alive(pod.directory):
             self._context.spawn(self._jobs.addresses.release(pod.directory, address))
-        if pod is not None and self.cgroup is not None:
-            freezer.remove(self.cgroup)  # stays if the pod is alive
         self._options.remove_cgroups(epoch)
         self._context.spawn(self._options.sweep_disk())
         self._jobs.records.drop_dead_pod(self._job, epoch)

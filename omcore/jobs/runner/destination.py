@@ -11,7 +11,7 @@ import time
 from collections.abc import Coroutine
 from typing import Any
 
-from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError, Refused
+from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.messages import Prepare
 from omcore.handoff.records import Epoch
@@ -93,16 +93,15 @@ class Destination:
             if not self._invited(action.session):
                 return
             limit = reserve_bytes(prepare.rss_bytes) + GHOST_BYTES
-            lazy, streamed = terms.lazy, bool(terms.streamed_bytes)
+            streamed = bool(terms.streamed_bytes)
             receiver = self._receiver = self._jobs.transfers.receiver(
                 action.source,
                 directory,
                 limit,
-                room_bytes=0 if lazy else prepare.rss_bytes,
-                ballast_bytes=0 if lazy or streamed else prepare.rss_bytes,
+                room_bytes=prepare.rss_bytes,
+                ballast_bytes=0 if streamed else prepare.rss_bytes,
                 free_bytes=self._free_bytes() if streamed else None,
                 account=account,
-                pages=self._jobs.records.directory(self._copy.id, action.pod) if lazy else None,
                 ahead=terms.ahead is not None,
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
@@ -137,7 +136,7 @@ class Destination:
                 self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint, error.code))
         else:
             self._sealed_at = self._context.now()
-            await self._sealed(action, pod, partial=lazy or streamed)
+            await self._sealed(action, pod, partial=streamed)
 
     async def _sealed(self, action: outputs.PreparePod, pod: Pod, partial: bool) -> None:
         """Report that all images are here.  That makes the source give up the job's locks, so ask for them first."""
@@ -181,10 +180,7 @@ class Destination:
         if home is None:
             raise PodError("the job has no home")
         self._context.refuse_other_release(home, prepare.source)  # one of the three may have been updated just now
-        account = self._jobs.components.reservations.admit_move(home, prepare, terms)
-        if account is not None and terms.lazy:
-            raise Refused(f"{self._context.info.name} serves all users, and does not accept --lazy.")
-        return account
+        return self._jobs.components.reservations.admit_move(home, prepare, terms)
 
     def _invited(self, session: bytes) -> bool:
         """Return whether the home's request to receive the job in this session is still valid."""

@@ -52,8 +52,6 @@ class Ending:
     def record(self, event: Ended, farewell: str, cause: str, killed: str) -> End:
         """Return the job's end for its home.  `killed` names the processes that it has left behind."""
         totals = tuple(event.totals.get(stream, 0) for stream in STREAMS)
-        if event.lost:
-            return End(How.LOST, 255, totals, "the node it came from was lost before all of its memory was here")
         if self.at_home.lost and not (self.killed or farewell or cause):
             return End(How.LOST, 255, totals, self.at_home.lost, task=event.task)
         how, late_error = How.KILLED if event.status < 0 else How.EXITED, self.at_home.late_error

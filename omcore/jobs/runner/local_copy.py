@@ -19,7 +19,7 @@ from omcore.handoff.messages import Drop, Reclaim
 from omcore.handoff.participant import Participant
 from omcore.handoff.records import AS_DEST, FIRST, CopyState, End, Epoch, Fate, Record, first_record
 from omcore.handoff.source import LATE
-from omcore.host.linux import freezer, systemd
+from omcore.host.linux import systemd
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
@@ -50,7 +50,6 @@ from omcore.pods.control.events import (
     Stopped,
     Taken,
     TaskExited,
-    Whole,
 )
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import certainly_held
@@ -278,16 +277,13 @@ class LocalCopy:
         if pod is not None:
             self.pods[record.pod] = pod
             self.pod_options.tie_to_owner(pod)
-            self.pods.cgroup = freezer.frozen(pod.shim_pid, self.id)
             self.streams.stopped = pod.stopped
             self.streams.begin(pod)
             # The machine would kill the pod of an ended job, and with it the output that home still waits for.
             if pod.phase != "empty" and not (record.end and record.end.totals):
                 facts = inputs.Facts(pod=record.pod, heir=heir)
-        else:
-            freezer.forget(self.id)
-            if record.part and record.pod == FIRST and record.move and self.source.find_held(record.move):
-                facts = inputs.Facts(pod=record.pod, heir=heir)
+        elif record.part and record.pod == FIRST and record.move and self.source.find_held(record.move):
+            facts = inputs.Facts(pod=record.pod, heir=heir)
         for piece in self._jobs.records.put_away_pieces(self.id):
             self._jobs.image_cleanup.remove(piece)
         images = self._jobs.records.whole_images(self.id)
@@ -484,13 +480,8 @@ class LocalCopy:
                 log.error("resume failed job=%s phase=%s error=%s", self.id[:8], pod.phase, error.text)
                 break
         if pod.phase in ("running", "ended"):
-            if stopped == "frozen":
-                await asyncio.to_thread(freezer.thaw, pod.shim_pid, self.id)
             self.destination.runs()
-            if not pod.fetching:  # else the source must keep what has not come; see the event Whole
-                self.feed(inputs.ResumeDone(epoch))
-            else:
-                faults.point("dest.lazy.tail")
+            self.feed(inputs.ResumeDone(epoch))
             self.streams.say_hello()
             self._jobs.events.runs(self.id)
         elif self.pods.get(epoch) is pod:
@@ -569,8 +560,6 @@ class LocalCopy:
                 self.streams.report_stop(0)
             case Ended():
                 self._ended(record, event)
-            case Whole() if (pod := self.pods.get(epoch)) is not None and pod.phase == "running":
-                self.feed(inputs.ResumeDone(epoch))
             case Gone():
                 untouched = self._untouched(epoch)
                 self.pods.gone(epoch)
@@ -642,10 +631,6 @@ class LocalCopy:
     def tick(self, now: float) -> None:
         """Once a second, resend what home has not acknowledged."""
         self.streams.tick(now)
-        pod = self.pod
-        record = self.record
-        if pod is not None and record is not None and pod.fetching and pod.phase == "running":
-            self.report(record.epoch, Step.COMMIT)  # shows home that the move is progressing
         if (self._offline or self.network.due(now)) and (pod := self.pod) is not None:
             self._context.spawn(self._join_network(pod))
 

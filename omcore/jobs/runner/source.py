@@ -19,7 +19,6 @@ from omcore.files.home_mount import file_server
 from omcore.files.service.control import FileServer
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
-from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
@@ -107,20 +106,18 @@ class Source:
         directory = await self._copy.pod_options.images(action.epoch)
         rss = self._jobs.usage.rss_bytes(self._copy.id)
         pace, config = terms.pace, self._context.config
-        pod = self._copy.pods.get(action.pod) if terms.lazy else None
         self._sender = self._jobs.transfers.sender(
             self._copy.record.peer if self._copy.record else None,
             directory,
             address,
             secret,
-            expect_bytes=0 if pod else rss,
-            ballast_bytes=rss if not (pod or terms.streamed_bytes) and 3 * rss < self._jobs.room() else 0,
+            expect_bytes=rss,
+            ballast_bytes=rss if not terms.streamed_bytes and 3 * rss < self._jobs.room() else 0,
             streamed=bool(terms.streamed_bytes),
             rate=min((rate for rate in (pace.rate, config.move_rate) if rate), default=0),
             compress=pace.compress or config.compress,
             account=self._jobs.records.owner(self._copy.id),
             on_progress=self._copy.shipped_bytes,
-            pages=pod.directory if pod else None,
             patience=self._copy.machine.patience,
         )
         self._sender_ready = asyncio.create_task(self._sender.start())
@@ -136,8 +133,6 @@ class Source:
                 raise CheckpointFailed("its pod is gone")
             terms = terms_of(action.spec)
             self._jobs.records.write_parks(self._copy.id, action.epoch if terms.park else None)
-            if part is not None and terms.lazy:
-                raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
             user = self._copy.pod_options.user()
             async with self._context.cpu.costly(user, min(TURN_S, self._copy.machine.max_freeze_s / 10)):
                 self._context.cpu.make_way(user, self)
@@ -148,7 +143,7 @@ class Source:
             assert self._sender_ready is not None
             async with asyncio.timeout(CONNECT_S * self._copy.machine.patience):
                 await asyncio.shield(self._sender_ready)
-            size = 0 if terms.lazy else self._jobs.usage.rss_bytes(self._copy.id)
+            size = self._jobs.usage.rss_bytes(self._copy.id)
             self._slots = self._jobs.freeze_slots[terms.user]
             # A third of what home allows: the rest is for the freeze itself.
             allowed_s = self._copy.machine.max_freeze_s - (terms.ahead.within_s if terms.ahead else 0.0)
@@ -175,7 +170,7 @@ class Source:
             await await_reason(error, lambda: self._copy.freezes(action.epoch))
             self._copy.feed(inputs.DumpFailed(action.epoch, *failure_of(error)))
         else:
-            self._copy.feed(inputs.DumpDone(action.epoch, terms.lazy or bool(terms.streamed_bytes)))
+            self._copy.feed(inputs.DumpDone(action.epoch, bool(terms.streamed_bytes)))
         finally:
             if sender is not None and sender is not self._sender:
                 self._context.spawn(sender.close())  # dropped while it was being started: there was nothing to end yet
@@ -196,25 +191,10 @@ class Source:
         if pod is None:
             assert self._copy.part is not None
             return await self._copy.part.save(images, within_s, scratch)
-        if not terms.lazy:
-            ahead, verify = terms.ahead is not None, terms.pace.verify
-            return await pod.dump(
-                images, within_s, tcp, "", scratch, ahead=ahead, verify=verify, hand_over=self._hands_over(), moves=True
-            )
-        await pod.before_freeze()
-        cgroup = self._copy.pods.cgroup = await asyncio.to_thread(
-            freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id
+        ahead, verify = terms.ahead is not None, terms.pace.verify
+        return await pod.dump(
+            images, within_s, tcp, scratch, ahead=ahead, verify=verify, hand_over=self._hands_over(), moves=True
         )
-        try:
-            report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
-        except OmError:
-            freezer.remove(cgroup)  # empty only if the job has ended, perhaps before anybody knew of the cgroup
-            raise
-        await asyncio.to_thread(freezer.hold, cgroup)
-        if holds_what_others_wait_for(images):
-            text = "it holds a file lock or has a named pipe open, which stays until its memory has come"
-            raise CheckpointFailed(text, "Move it with --plain.")
-        return report
 
     def _tables(self) -> list[PlaceTable]:
         """Return the job's table here and that at the destination, as far as it gets anything from its home."""
@@ -241,7 +221,6 @@ class Source:
                     images,
                     within_s,
                     self._tcp_fate,
-                    "",
                     scratch,
                     ahead=ahead,
                     verify=verify,

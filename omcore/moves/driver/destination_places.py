@@ -56,8 +56,6 @@ async def ask_with_places(
     if question.files not in BY_PLACES:
         return await ask(question), None
     work = await asyncio.to_thread(work_of, mover)
-    if question.lazy and any(is_within(path, *TEMPORARY) for path in work.named):  # it must not need its home
-        work = replace(work, kept=())
     if question.files == "ship" and not mover.away:
         work = replace(work, home_system=True)
     try:

@@ -73,14 +73,13 @@ def expected(
     tasks: int,
     files_bytes: int = 0,
     crowd: float = 1.0,
-    lazy: bool = False,
     ahead: Outlook = PLAIN,
     extra: float = 0.0,
 ) -> tuple[DurationParts, DurationParts]:
     """Estimate a move's freeze and total time.  Load slows it by the factor `crowd`.  `extra`: see `extra_s`."""
     fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + extra
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
-    frozen = DurationParts(fixed * crowd, 0.0 if lazy else size * crowd)
+    frozen = DurationParts(fixed * crowd, size * crowd)
     return frozen, DurationParts(
         (AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd
     )
@@ -103,7 +102,6 @@ def forecast(
     files_bytes: int = 0,
     learned: Learned = NOTHING,
     moves: int = 0,
-    lazy: bool = False,
     ahead: Outlook = PLAIN,
 ) -> Target:
     """Forecast moving the job to `node`, or staying if it is `here`; `checks` are those of that node.
@@ -136,7 +134,6 @@ def forecast(
         tasks=examined.tasks,
         files_bytes=files_bytes,
         crowd=crowd,
-        lazy=lazy,
         ahead=ahead,
         extra=extra_s(examined),
     )

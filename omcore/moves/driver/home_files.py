@@ -167,7 +167,7 @@ class HomeFiles:
     ) -> HomeDoor:
         host, ports = self._context.cluster.host_towards(node), move_ports(self._context.config)
         build.check_files()
-        check_leaves(self._jobs, home, node, lazy=False)
+        check_leaves(self._jobs, home, node)
         server = self.servers.of_job(home.id)
         since = self.began_ns(home) if table.is_at_home("/tmp") else 0
         named = named_trees(home.meta.command, home.meta.cwd)

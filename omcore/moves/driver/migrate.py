@@ -16,7 +16,7 @@ from omcore.jobs.home.home_job import CHECK_HOME, HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
-from omcore.jobs.move_terms import MoveTerms, checked_pace
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
@@ -38,7 +38,7 @@ from omcore.moves.driver.node_checks import (
     is_mid_walk,
     without_transient_files,
 )
-from omcore.moves.driver.options import HAS_GPUS, check_options, is_lazy
+from omcore.moves.driver.options import HAS_GPUS, check_options, pace_of, wants_shortest_freeze
 from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
@@ -110,30 +110,31 @@ class Migrator:
         home = self._jobs.home_of(job)
         _check_runs(home)
         network = home.meta.ties
-        lazy = is_lazy(home, choice.lazy)
+        lazy = wants_shortest_freeze(home, choice.lazy)
         if (unheard := home.hearing.view()) is not None:  # nobody there would answer
             check = Check.refusal("lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}")
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name).with_policy(home.meta.files)
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
-        examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy, sample=True))
+        examined = await with_looks(lambda: self._checks.examine(home, tcp, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
             since = self._home_files.began_ns(home)
             copies_tmp = drains or self._context.config.own_paths or (choice.files or home.meta.files) == "check"
             along = PLACES if copies_tmp else (IN_MEMORY,)
-            counted = await self._checks.examine(home, tcp, lazy, since, forecast=True, along=along)
+            counted = await self._checks.examine(home, tcp, since, forecast=True, along=along)
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.runner), None)
-        terms = MoveTerms(network, lazy=lazy)
+        terms = MoveTerms(network)
         before: Needs | None = None
         for _ in range(LOOKS):
-            examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)
+            examined = in_a_drain(examined) if drains and not lazy else examined
+            examined, before = without_transient_files(examined, before)
             targets = await asyncio.gather(
                 *(self._target(examined, terms, view, source, home, choice.files, drains=drains) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
-            examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy))
+            examined = await with_looks(lambda: self._checks.examine(home, tcp))
         found = plan_targets(list(targets))
         number = self._context.cluster.number(home.runner)
         checks = (*self._own_checks(home), *examined.checks)
@@ -179,12 +180,12 @@ class Migrator:
     ) -> Target:
         """Forecast a move to the node `view`.  `home` is the job whose settings apply, if there is one."""
         files: Files = self._policy(home, view, wanted) if home else "auto"
-        lazy, unwished = terms.lazy, self._settings.why_not(home, view.id) if home else ""
+        unwished = self._settings.why_not(home, view.id) if home else ""
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
         reason, hint, code = "", "", "no_answer"
         size, ahead = 0, PLAIN
-        learned = self._past_times.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
+        learned = self._past_times.of((source.id, view.id), self._context.now()) if source else NOTHING
         if view.state is NodeState.LOST and not here:
             code = "lost"
             reason = f"{view.name} is lost" + (f", last seen {view.age_s:.0f} s ago" if view.age_s else "")
@@ -234,7 +235,6 @@ class Migrator:
             files_bytes=size,
             learned=learned,
             moves=others,
-            lazy=lazy,
             ahead=ahead,
         )
 
@@ -250,8 +250,7 @@ class Migrator:
         terms = MoveTerms(
             network,
             checked_tcp(request.tcp or network.tcp),
-            pace=checked_pace(request.pace),
-            lazy=is_lazy(home, request.lazy),
+            pace=pace_of(request),
             park=request.park,
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
@@ -281,9 +280,9 @@ class Migrator:
         self, request: Migrate, home: HomeJob, dest: NodeId, by: str, terms: MoveTerms, max_freeze_s: float
     ) -> MoveResult:
         """Make one attempt to move the job."""
-        job, lazy, park = home.id, terms.lazy, terms.park
+        job, park = home.id, terms.park
         self._check_request(home, dest, by)
-        check_leaves(self._jobs, home, dest, lazy)
+        check_leaves(self._jobs, home, dest)
         check_options(self._jobs, home, terms)
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
@@ -308,7 +307,8 @@ class Migrator:
                 examined, answer, provided, taken = await self._checks.prepare(
                     request, home, dest, terms, policy, progress
                 )
-                examined = in_a_drain(examined) if by == "drain" else examined
+                if by == "drain" and not wants_shortest_freeze(home, request.lazy):
+                    examined = in_a_drain(examined)
                 await wait_for_family(self._jobs, home, examined, progress)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not progress.running:  # cancelled
@@ -316,7 +316,7 @@ class Migrator:
                 if home.runner != source:
                     raise Refused(f"{home.meta.name} has just moved to {name(home.runner)}.", "Try again.")
                 progress.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
-                learned = self._past_times.of((source, dest, lazy), self._context.now())
+                learned = self._past_times.of((source, dest), self._context.now())
                 times = MoveTimes(examined, terms, provided.fetched_bytes, self._crowd(source, dest, examined), learned)
                 ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
@@ -347,7 +347,7 @@ class Migrator:
         if not (times.rate or park) and progress.freeze_s:
             spared = max(0, examined.rss_bytes - progress.bytes_total)
             said = times.parts(Outlook(True, progress.ahead.bytes_done, spared) if progress.ahead else PLAIN)
-            self._past_times.learn((source, dest, lazy), said, (progress.freeze_s, ended - began), ended)
+            self._past_times.learn((source, dest), said, (progress.freeze_s, ended - began), ended)
         losses = named_after_move((*examined.checks, *progress.losses, *answer.checks))
         return MoveResult(
             job,

@@ -40,7 +40,6 @@ class MoveTimes(msgspec.Struct, frozen=True):
             examined.tasks,
             self.files_bytes,
             self.crowd,
-            lazy=self.terms.lazy,
             ahead=ahead,
             extra=extra_s(examined),
         )
@@ -51,18 +50,18 @@ class MoveTimes(msgspec.Struct, frozen=True):
         slow = (size - ahead.spared_bytes) * each_s + (size / PARKED_BYTES_S if self.terms.park else 0.0)
         freeze, total = self.parts(ahead)
         return (
-            self.learned.freeze.of(freeze) + (0.0 if self.terms.lazy else slow),
+            self.learned.freeze.of(freeze) + slow,
             self.learned.total.of(total) + slow + ahead.copied_bytes * each_s,
         )
 
     def slow_freeze_s(self) -> float:
         """Return the freeze on which the time limits rest.  A move that always ends late would never correct them."""
-        return max(self.seconds()[0], 0.0 if self.terms.lazy else self.examined.rss_bytes / _GIGABIT_BYTES_S)
+        return max(self.seconds()[0], self.examined.rss_bytes / _GIGABIT_BYTES_S)
 
     def rounds(self, ahead: Outlook) -> AheadTerms | None:
         """Return the limits for copying ahead; None if it is impossible, unwanted or unnecessary."""
         pace, (freeze_s, total_s) = self.terms.pace, self.seconds()
-        if not (ahead.tried and pace.ahead) or self.terms.lazy or freeze_s <= pace.freeze_s:
+        if not (ahead.tried and pace.ahead) or freeze_s <= pace.freeze_s:
             return None
         within_s = min(MOST_AHEAD_S, max(_LEAST_AHEAD_S, _PLAIN_MOVES * total_s))
         return AheadTerms(within_s, max(0.0, pace.freeze_s - self.seconds(ahead)[0]), self.examined.rss_bytes)

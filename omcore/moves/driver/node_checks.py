@@ -43,7 +43,6 @@ ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
 WALK_S, _WALK_LOOK_S = 2.0, 0.05  # how long a move waits, in all its tries, for the end of a walk
 PASSING = ("file_missing", "file_size")
-LAZY_AT_HOME = "a job cannot move lazily while it works on its home's files", "omview migrate --plain"
 _TMP_ERASED = Check.refusal(
     "tmp_erased", "a reboot of its home has erased /tmp, where it may have had files", "Let it finish where it is."
 )
@@ -105,7 +104,7 @@ class NodeChecks:
         may_lose = not unasked and accepts_kind(terms.accept, changed_numbers.CODE)  # else each try waits a share
         looks, until = 0, self._context.now() + WALK_S / (1 if may_lose else MOST_TRIES)
         while True:
-            examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=not terms.park)
+            examined = await self.examine(home, terms.tcp, may_stream=not terms.park)
             examined, before = without_transient_files(examined, before)
             own = first_obstacle(examined.checks, request.allow_unknown, unasked, terms.accept)
             if own is not None and (own.code != LOSS or own.transient):  # else a refusal of `dest` says more
@@ -141,7 +140,6 @@ class NodeChecks:
         self,
         home: HomeJob,
         tcp: str = "",
-        lazy: bool = False,
         since: int = 0,
         sample: bool = False,
         may_stream: bool = True,
@@ -150,9 +148,7 @@ class NodeChecks:
     ) -> Examined:
         """Ask the node that runs a job whether it can move, and what it needs elsewhere."""
         name = self._context.cluster.name(home.runner)
-        question = Examine(
-            home.id, tcp, lazy, since, sample, may_stream=may_stream and not lazy, forecast=forecast, along=along
-        )
+        question = Examine(home.id, tcp, since, sample, may_stream=may_stream, forecast=forecast, along=along)
         examined = await self._context.ask(home.runner, question, Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
@@ -173,7 +169,6 @@ class NodeChecks:
             examined.needs,
             network.address,
             files,
-            terms.lazy,
             source=route.source,
             places=route.places,
             home_net=network.at_home,
@@ -192,8 +187,6 @@ class NodeChecks:
         if not any(check.code == "port_closed" for check in answer.checks):
             parks = route.source if terms.park else None
             closed = await self._check_home_reachable(route.dest, bool(table), network, parks)
-        if terms.lazy and table and not table.independent:
-            closed = (Check.refusal("lazy", *LAZY_AT_HOME), *closed)
         if table and route.source in (None, self._context.me):
             closed += lock_gap.foreseen(unpack(examined.needs, Needs), table)
         if files in BY_PLACES:  # else its user has asked for the node's files
@@ -245,7 +238,7 @@ class NodeChecks:
         how = Scratch(answer.apart or (), self._home_files.began_ns(home))
         if not (answer.apart or examined.apart):
             return Taken(how)
-        found = await self.examine(home, terms.tcp, terms.lazy, how.since, along=answer.apart or ())
+        found = await self.examine(home, terms.tcp, how.since, along=answer.apart or ())
         size = found.scratch_bytes
         copied = set(TEMPORARY).intersection(how.elsewhere).difference(self._context.config.own_paths)
         if copied and files != "check" and not (examined.apart or home.meta.part_of):  # nobody has asked for a copy

@@ -74,29 +74,29 @@ NOTHING = Learned()
 
 
 class PastTimes:
-    """The forecast corrections for each source and destination, kept separately for lazy and plain moves."""
+    """The forecast corrections for each source and destination."""
 
     def __init__(self) -> None:
-        self._pairs: dict[tuple[NodeId, NodeId, bool], Learned] = {}
+        self._pairs: dict[tuple[NodeId, NodeId], Learned] = {}
 
     def learn(
         self,
-        way: tuple[NodeId, NodeId, bool],
+        way: tuple[NodeId, NodeId],
         said: tuple[DurationParts, DurationParts],
         took: tuple[float, float],
         now: float,
     ) -> None:
-        """Learn from the predicted and actual freeze and total time of a move.  `way` is (source, dest, lazy)."""
+        """Learn from the predicted and actual freeze and total time of a move.  `way` is (source, dest)."""
         before = self._pairs.pop(way, NOTHING).faded(now)
         freeze, total = before.freeze.corrected(said[0], took[0]), before.total.corrected(said[1], took[1])
         self._pairs[way] = Learned(freeze, total, now)
         while len(self._pairs) > MOST_PAIRS:
             del self._pairs[next(iter(self._pairs))]
 
-    def of(self, way: tuple[NodeId, NodeId, bool], now: float) -> Learned:
+    def of(self, way: tuple[NodeId, NodeId], now: float) -> Learned:
         """Return the corrections for the next move, falling back on those of the opposite direction."""
-        source, dest, lazy = way
-        return (self._pairs.get(way) or self._pairs.get((dest, source, lazy)) or NOTHING).faded(now)
+        source, dest = way
+        return (self._pairs.get(way) or self._pairs.get((dest, source)) or NOTHING).faded(now)
 
 
 def _limited(factor: float) -> float:

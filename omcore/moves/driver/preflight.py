@@ -14,7 +14,6 @@ from omcore.common.text import clean
 from omcore.errors import NOT_RUNNING, NotMovable, PodError, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import mount_checks
-from omcore.host.linux import freezer
 from omcore.host.private_criu import note_wanted
 from omcore.host.processor.past_processors import new_history
 from omcore.jobs.network_options import checked_tcp
@@ -59,7 +58,6 @@ class PreflightResult(msgspec.Struct):
     rss_bytes: int
     tasks: int
     streamed_bytes: int = 0
-    lock_or_fifo: bool = False
     counts: Counts = Counts()
 
     @property
@@ -227,7 +225,6 @@ class Preflight:
             rss_bytes=seen.rss_bytes,
             tasks=seen.tasks,
             streamed_bytes=seen.streamed_bytes,
-            lock_or_fifo=seen.lock_or_fifo,
             counts=seen.counts,
         )
 
@@ -269,13 +266,6 @@ class Preflight:
         rate = self._context.config.move_rate
         needs = pack(looked.needs)
         checks = looked.checks
-        reason, hint = freezer.why_not_send() if question.lazy else ("", "")
-        if question.lazy and looked.needs.rings:
-            reason, hint = "it uses io_uring", "omview migrate --plain"
-        if question.lazy and looked.lock_or_fifo:
-            reason, hint = "it holds a file lock or has a named pipe open", "omview migrate --plain"
-        if reason:
-            checks = (Check.refusal("lazy", f"its memory cannot follow: {reason}", hint), *checks)
         files, found = self._jobs.records.files(job), scratch.Measured()
         apart = files.apart
         if question.since and not looked.needs.worker:  # a worker takes no files along
@@ -298,7 +288,7 @@ class Preflight:
             cpu_s=self._jobs.usage.cpu_time_s(job),
             apart=apart,
             scratch_bytes=found.size,
-            memory=None if question.lazy else await copy.source.ahead.use(size, question.sample, bool(streamed)),
+            memory=await copy.source.ahead.use(size, question.sample, bool(streamed)),
             scratch_files=found.files,
             streamed_bytes=streamed,
             short_of_memory=self._is_short(size),
@@ -358,10 +348,7 @@ class Preflight:
     def _check_needs(
         self, needs: Needs, machine: Machine, asked: CheckNeeds, account: Account | None
     ) -> tuple[Check, ...]:
-        address, lazy, files = asked.address, asked.lazy, asked.files != "home"
-        reason, hint = freezer.why_not_fetch() if lazy else ("", "")
-        if reason:
-            return (Check.refusal("lazy", f"A job cannot move lazily to {self._context.info.name}: {reason}", hint),)
+        address, files = asked.address, asked.files != "home"
         if address:
             reason, hint = self._jobs.addresses.why_not(address)
             if reason:
@@ -378,7 +365,6 @@ class Preflight:
             machine=machine,
             program=criu,
             files=files,
-            lazy=lazy,
             streamed_bytes=asked.streamed_bytes,
         )
         return self._jobs.permissions.as_user(account).call(compare, question)

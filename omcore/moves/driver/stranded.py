@@ -61,7 +61,7 @@ class StrandedJobs:
         try:
             for node in self._able(history, wait)[:_TRIED]:
                 try:
-                    result = await self._migrator.migrate(requests.Migrate(home.id, node, lazy=False), BY_PROCESSOR)
+                    result = await self._migrator.migrate(requests.Migrate(home.id, node), BY_PROCESSOR)
                 except OmError as error:
                     if home.runner != source or home.end is not None:
                         return

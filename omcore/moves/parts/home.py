@@ -168,7 +168,7 @@ class Parts:
             gid=of.gid,
             part_of=of.id,
         )
-        meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or self._files_of(whole), wishes=of.wishes)
+        meta = replace(meta, ties=of.ties, files=files or self._files_of(whole), wishes=of.wishes)
         try:
             self._jobs.homes_store.save(meta)
             part = self._jobs.new_home(meta, whole.runner, token)

@@ -28,7 +28,6 @@ from omcore.pods.control.events import (
     Stopped,
     Taken,
     TaskExited,
-    Whole,
 )
 from omcore.pods.control.shim_link import ShimLink
 from omcore.pods.control.spawn import (
@@ -70,7 +69,6 @@ class PodConnection:
         self.counters = Counters()
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
-        self.fetching = False  # it was restored lazily, and its memory is not all here
         self.has_deputies = False  # a process has left its job
         self.paused = False  # frozen so that the machine's owner can work
         self.is_worker = False
@@ -179,9 +177,6 @@ class PodConnection:
             self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_OUTPUT_WAITS:
             self.output_waits = payload != b"\0"
-        elif kind == frames.K_WHOLE:
-            self.fetching = False
-            self._on_event(Whole())
         elif kind == frames.K_ENDED:
             ended = records.unpack(payload, answers.JobEnd)
             self.phase = "ended"
@@ -192,7 +187,6 @@ class PodConnection:
                 Ended(
                     ended.status,
                     ended.totals,
-                    ended.lost,
                     ended.task,
                     shut_down=ended.shut_down,
                     remains=remains,
@@ -229,10 +223,6 @@ class PodConnection:
         self.counters.began = state.began
         self.counters.taken = state.taken
         self.counters.signals_taken = state.signals
-        fetched = self.fetching
-        self.fetching = state.fetching
-        if fetched and not self.fetching and state.phase == "running":
-            self._on_event(Whole())  # the last page arrived while no engine was connected
         if state.root != self._inner_root or not self.root_pid:
             self._inner_root = state.root
             self.root_pid = outer_pid(self.shim_pid, self._inner_root) if self._inner_root else 0

@@ -55,7 +55,6 @@ class Ended(msgspec.Struct, frozen=True):
 
     status: int
     totals: dict[str, int]
-    lost: bool = False  # it was killed because a part of its memory never came
     task: int = 0  # the last task of a series that has started in this pod
     shut_down: bool = False  # its shim has told it to end, because the machine goes down
     remains: str = ""  # why it is not done as the second run of a task, whatever its status
@@ -70,10 +69,6 @@ class TaskExited(msgspec.Struct, frozen=True):
     out: bytes
     err: bytes
     use: Reading | None = None
-
-
-class Whole(msgspec.Struct, frozen=True):
-    """All memory of a lazily restored job has arrived."""
 
 
 class MissesInstruction(msgspec.Struct, frozen=True):
@@ -94,7 +89,6 @@ PodEvent = (
     | Continued
     | Ended
     | TaskExited
-    | Whole
     | MissesInstruction
     | Gone
 )

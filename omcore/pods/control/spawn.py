@@ -34,7 +34,8 @@ from omcore.shim.protocol import PodConfig, SavedCopies, TapSpec
 from omcore.types import Account, HomeDoor, JobId
 from omcore.users.helper import Helper
 
-SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
+SOCKET, LOCK, LOG = "shim.sock", "pod.lock", "shim.log"
+SIDE_SOCKET = "pages.sock"  # see `omcore/shim/side_socket.py`; running shims listen at this name
 CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; a failure is reported at once
 SHIM = (*OPTIONS, str(STANDALONE), "shim.main")
 _MADE = b"ok"
@@ -118,11 +119,11 @@ class PodForkServer:
         self._client = ForkClient("shim.fork_server", inherit=True)
         self._used_at = time.monotonic()
 
-    def make(self, config: bytes, log: int, listener: int, pages: int) -> bytes:
+    def make(self, config: bytes, log: int, listener: int, side: int) -> bytes:
         """Fork a pod and return its shim's reply, or b"" if none was made.  Raises OSError on timeout."""
         self._used_at = time.monotonic()
         try:
-            ours = self._client.fork(log, listener, pages)
+            ours = self._client.fork(log, listener, side)
         except OSError:
             return b""
         with ours:
@@ -165,9 +166,9 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
     """
     if is_alive(spec.directory):
         raise PodError("there is a pod already", "Retire it first.")
-    listener, pages = (socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) for _ in range(2))
+    listener, side = (socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) for _ in range(2))
     try:
-        for sock, name in ((listener, SOCKET), (pages, PAGES)):
+        for sock, name in ((listener, SOCKET), (side, SIDE_SOCKET)):
             (spec.directory / name).unlink(missing_ok=True)
             with short_name(spec.directory) as place:
                 sock.bind(f"{place}/{name}")
@@ -177,7 +178,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
             op="pod",
             directory=str(spec.directory),
             listener=listener.fileno(),
-            pages=pages.fileno(),
+            side=side.fileno(),
             masks=[str(spec.directory), *spec.masks],
             linked=list(run_links.targets()),
             kdat=str(spec.kdat) if spec.kdat else "",
@@ -194,7 +195,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
             away=spec.away,
         )
         with open(spec.directory / LOG, "ab") as log:
-            sockets = (listener.fileno(), pages.fileno())
+            sockets = (listener.fileno(), side.fileno())
             if spec.account is not None:
                 said = _become_user(spec, config, sockets, log.fileno())
             else:
@@ -206,7 +207,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
         raise PodError(f"a pod cannot be started: {error}") from error
     finally:
         listener.close()
-        pages.close()
+        side.close()
     if said != _MADE:
         raise _pod_error(said.decode("utf-8", "replace"), spec.directory)
     return config

@@ -187,7 +187,7 @@ ROWS = (
     ),
     refused(
         words("vm", "um ui"),
-        "memory that is filled through userfaultfd, as during a lazy move",
+        "memory that is filled through userfaultfd",
         "{owner} has memory that another process fills on demand (userfaultfd)",
         IN_A_MOMENT,
         refusal("on_demand"),
@@ -211,7 +211,7 @@ ROWS = (
         "They stay locked, because a frozen copy must not release them.",
     ),
     unseen(
-        "in a lazy move or an adoption, a protection key that no mapping has and to which no thread has a right",
+        "in an adoption, a protection key that no mapping has and to which no thread has a right",
         "It is free after the move.",
     ),
     unseen(
@@ -219,8 +219,7 @@ ROWS = (
         "The mapping counts as another opening of the file: a later write lease fails with `EAGAIN`, and closing the "
         "descriptor releases a `flock()` or open file description lock that the mapping would have kept.",
     ),
-    unseen("in a lazy move, `mlockall(MCL_FUTURE)`", "New memory is not locked."),
-    unseen("in a lazy move or an adoption, the ban on writable code", "**The program is no longer protected by it.**"),
+    unseen("in an adoption, the ban on writable code", "**The program is no longer protected by it.**"),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(
         "NUMA policies (`mbind()`, `set_mempolicy()`), which omview does not look for",

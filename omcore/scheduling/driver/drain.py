@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any
 
 from omcore.checkpoints.recovery.supervisor import Supervisor
-from omcore.decisions.before_shutdown import WAYS
 from omcore.decisions.drain import AT_ONCE, TO_ONE, takes_s
 from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.dependence import dependent_jobs
@@ -201,9 +200,6 @@ class Draining:
         self._what, self._began, self._late = what, self._context.now(), False
         self._departed.begin(what, time.time() + deadline_s if deadline_s else 0.0, accept)
         going = self._plan.leaving(what, accept)
-        if what == "shutdown":
-            for one in going:
-                one.choice = WAYS[0]
         self._going = {one.job: one for one in going}
         await self._plan.find_places(going)
         self._task = self._context.spawn(self._run(deadline_s))

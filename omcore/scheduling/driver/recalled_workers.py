@@ -117,7 +117,7 @@ class RecalledWorkers:
             if worker.moving or job.moving or job.runner == sender:
                 return Recalled(waits=True)
             try:
-                await self._migrator.migrate(requests.Migrate(worker.id, job.runner, lazy=False), BY_SHARING)
+                await self._migrator.migrate(requests.Migrate(worker.id, job.runner), BY_SHARING)
             except OmError as error:
                 # An obstacle that the worker itself holds will not go away while it waits.
                 passing = isinstance(error, Refused | PeerUnreachable) and not error.transient

@@ -236,7 +236,7 @@ class HeldTree:
         if not self._held.threads:
             raise Refused("it has not been saved")
         self.undo.on_rollback("its robust mutexes", self.carried.memory.exits.arm)
-        self.carried.memory.exits.disarm_original(frozen=False)
+        self.carried.memory.exits.disarm_original()
 
     def keep(self, no_program: bytes, words: list[bytes], environment: list[bytes]) -> None:
         """Prepare for a `replace` that comes only when the copy runs, and so must not fail.  Raises Refused.

@@ -10,8 +10,7 @@ A dump and a restore are transactions (`transaction.py`): any exception rolls th
 the answer to the call.
 
 Any of these may die without causing a second running copy or leaving the only one stopped: CRIU during a dump
-(`dump.py`), a restore (`restore.py`) or a page transfer (`reaper.py`, `lazy_pages.py`); one process of a stopped copy
-(`hold.py`); the shim, since the whole pod dies with its PID 1.  The engine, its helper, fork servers and transfer
-workers hold no process of a job.  Their work is either recorded and repeated, or leaves only an empty pod or a partial
-image, which is never run.
+(`dump.py`) or a restore (`restore.py`); one process of a stopped copy (`hold.py`); the shim, since the whole pod dies
+with its PID 1.  The engine, its helper, fork servers and transfer workers hold no process of a job.  Their work is
+either recorded and repeated, or leaves only an empty pod or a partial image, which is never run.
 """

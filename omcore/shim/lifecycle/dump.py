@@ -90,13 +90,12 @@ class Dumper:
         self._quick = -1  # the directory for the next dump that names none
         self._has_failed = False  # perhaps over something that the job did after we had looked
         self._pending = Transaction()  # of the frozen job
-        self._seen: interrupted_calls.Seen = ()  # for the next dump
 
     def measure_memory(self, call: MemoryCall) -> None:
         """Report how much memory could be copied ahead, and how much of it the job has touched."""
         found = pod_processes.tasks()
         # Nobody can hold a running worker: its forwarded calls would end with EINTR.
-        hindered = self._job.pages.fetching or self._job.forwarder.pid or criu_calls.filtered(found)
+        hindered = self._job.forwarder.pid or criu_calls.filtered(found)
         sizes = {} if hindered else copyable_memory.candidates(found)
         touched = sum(copyable_memory.touched(pid, call.count == "anew") for pid in sizes if call.count)
         self._engine.succeed(call, answers.MemorySizes(sum(sizes.values()), touched))
@@ -110,14 +109,9 @@ class Dumper:
             os.close(images)
         self._engine.succeed(call)
 
-    def before_freeze(self, call: Call) -> None:
-        """Note which system calls the job waits in, before a cgroup freezes it."""
-        self._seen = interrupted_calls.before_freeze(task.pid for task in pod_processes.tasks())
-        self._engine.succeed(call)
-
     def quick_images(self, call: Call) -> None:
         """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
-        with open(self._job.pages.stream(), "wb") as stream:
+        with open(self._job.side_socket.accept(), "wb") as stream:
             if self._quick >= 0:
                 os.close(self._take_quick())
             self._quick = syscalls.loose_tmpfs("/run", "huge=within_size,mode=700")
@@ -133,8 +127,6 @@ class Dumper:
         job, files = self._job, self._files
         if not call.images and self._quick < 0:
             raise Refused("it has just come from another pod", "Try again.")
-        if job.pages.fetching:
-            raise Refused.for_now("its memory is still arriving here")
         for stream in job.relay.streams.values() if job.relay else ():
             stream.spills = False
             if stream.spool:
@@ -146,12 +138,6 @@ class Dumper:
         if _is_move(call):
             files.watch_directories()
             files.watch.work(FINISH_S)
-        if call.lazy and job.forwarder.pid:
-            raise Refused("a worker cannot move lazily", "Move it with --plain.")
-        if call.lazy and job.tracer.recorder:
-            raise Refused("its calls on files are trapped, so it cannot move lazily", "Move it with --plain.")
-        if call.lazy and job.tracer.wanted:
-            raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
 
     def _refuse_short_locks(self, call: DumpCall, **fields: object) -> None:
         """Raise Refused, with these fields, if the job is in a transaction that this dump would open to others."""
@@ -189,29 +175,27 @@ class Dumper:
 
     def begin(self, call: DumpCall) -> None:
         """Prepare the job and start `criu dump`; `finish` replies to the engine later."""
-        job, freezer, lazy = self._job, self._freezer, call.lazy
+        job, freezer = self._job, self._freezer
         self._refuse_short_locks(call, short_lock=True)
         self._check(call)
         with Transaction(job.tell_user) as dump:
-            if call.scratch and not lazy:  # else it is frozen already
+            if call.scratch:
                 self._files.look_ahead(dump, call)
             found = job.tracer.as_untraced(part.tasks_without_senders())
             own_ipc = self._check_processes(found)
             terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
             whole = WholeJob(call.tcp, terminal, self._hardening.tap >= 0)
-            carried = freezer.begin_dump(dump, whole, lazy, call.verify)
+            carried = freezer.begin_dump(dump, whole, call.verify)
             lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trap))
             began = time.monotonic()  # this counts towards the freeze too
             pids = [task.pid for task in found]
-            waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
-            self.rounds.waits, self._seen = interrupted_calls.Waits(), ()
+            waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting())
+            self.rounds.waits = interrupted_calls.Waits()
             skipping = Skipping(self.rounds.watches) if call.ahead and not criu_calls.filtered(found) else None
             self._criu.fetch_kdat()
             carried.look_while_running(found)
-            running = not lazy and self._criu_may_stop(call, found, waits)
-            if lazy:
-                waits.use_remainders()
-            if lazy or running:
+            running = self._criu_may_stop(call, found, waits)
+            if running:
                 carried.collect(found, waits)
             else:
                 freezer.stop(dump, waits)
@@ -259,7 +243,7 @@ class Dumper:
             self._freezer.with_settled_worker(dump, job.forwarder.prepare_dump)
         if leased := not running and bool(leased_by(pids)):
             _check_leases(pids)
-        if call.tcp == "keep" or (not running and not call.lazy and rings.used(pids)):
+        if call.tcp == "keep" or (not running and rings.used(pids)):
             carried.take_out(job.tasks_to_save())
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
         # Nor can it read a file of a worker's server.
@@ -278,7 +262,7 @@ class Dumper:
         job, call = self._job, self._dump.call
 
         def spawn(first: Callable[[], None] | None) -> int:
-            pages = job.pages.ends() if call.lazy else {}
+            pages = {}
             if call.streamed:
                 pages = {PAGES_FD: syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")}
                 confirm(call, "streamed")
@@ -292,14 +276,13 @@ class Dumper:
         return self._criu.begin(call, pid, images)
 
     def _end_criu(self) -> None:
-        """Wait until CRIU has let go of the job.  That of a lazy move is killed, while a cgroup holds the job."""
+        """Wait until CRIU has let go of the job."""
         self.criu_calls.close()
         last = self._dump
         if last.criu and last.status is None:
-            last.status = self._criu.await_end(last.criu, 0 if last.call.lazy else last.call.timeout)
+            last.status = self._criu.await_end(last.criu, last.call.timeout)
         if last.status is not None:
             self._freezer.criu_ended(last.status)
-        self._job.pages.stop()
         woken = [pid for pid in self._freezer.carried.asleep if procfs.state(pid) not in "Tt"]  # by CRIU, for its work
         pod_processes.stop(woken)
 
@@ -339,14 +322,14 @@ class Dumper:
             raise Refused.for_now(f"its image cannot be finished: {error}") from error
         except (OSError, ValueError, termios.error) as error:
             raise Refused(f"its image cannot be finished: {error}") from error
-        self._freezer.set_aside(work.undo, call.lazy)
+        self._freezer.set_aside(work.undo)
         cut_s = micro(time.monotonic() - began)
         self._engine.succeed(call, answers.Dumped(size, len(self._dump.tasks), criu_s=micro(took), cut_s=cut_s))
         self._has_failed, self._pending = failed_before, work.undo
 
     def hold(self) -> None:
-        """Hold the dumped job while its images are on their way, unless a cgroup does and CRIU still works with it."""
-        if self._job.phase == "frozen" and not self._dump.call.lazy:
+        """Hold the dumped job while its images are on their way."""
+        if self._job.phase == "frozen":
             self._freezer.hold()
 
     def _look_again(self, images: int, found: list[pod_processes.Task]) -> None:
@@ -390,7 +373,6 @@ class Dumper:
             "use": job.use.save(found),
             **job.leftovers.save(),
             saved_streams.ENTRY.key: records.plain(relay.save()),
-            "lazy": call.lazy,
             listed.ENTRY: listed.describe(self._dump.stamped, viewed=bool(self._hardening.home)),
         }
         if job.tracer.deputy_files:

@@ -34,11 +34,6 @@ class Engine:
             self.link.close()
             self.link = None
 
-    def tell_whole(self) -> None:
-        """Report that all of the job's memory has arrived."""
-        if self.link and self.link.ready:
-            self.link.tell_whole()
-
     def tell_bugs(self) -> None:
         """Send the tracebacks that no engine has logged yet."""
         while failures.unsent and self.link and self.link.ready:

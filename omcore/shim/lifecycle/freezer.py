@@ -45,10 +45,10 @@ class Freezer:
 
     # -- stopping
 
-    def begin_dump(self, dump: Transaction, whole: WholeJob, lazy: bool, verify: bool) -> CarriedState:
+    def begin_dump(self, dump: Transaction, whole: WholeJob, verify: bool) -> CarriedState:
         """Begin a new record of the state that CRIU does not save.  A rollback repairs that, then resumes the job."""
         self.reads_clocks |= bool(self.carried.memory.reading_clocks)
-        self.carried = CarriedState(self._job.root, self._userns, lazy, verify, whole)
+        self.carried = CarriedState(self._job.root, self._userns, verify, whole)
         self._resume_on_rollback(dump)
         self.carried.on_rollback(dump)
         return self.carried
@@ -187,11 +187,11 @@ class Freezer:
 
     # -- a copy that waits for the engine's decision
 
-    def set_aside(self, dump: Transaction, lazy: bool) -> None:
+    def set_aside(self, dump: Transaction) -> None:
         """Make the dumped original one that may be killed, or resumed by a rollback."""
         dump.on_rollback("the stop of its processes", self._hold.leave)
         dump.on_rollback("its robust mutexes", self.carried.memory.exits.arm)
-        self.carried.memory.exits.disarm_original(frozen=lazy)
+        self.carried.memory.exits.disarm_original()
         dump.on_rollback("the note that it has run", self._mark_resumed)
         self.mark_held()
         dump.on_rollback("the place of its output", self._job.note_beginning)
@@ -269,14 +269,14 @@ class Freezer:
         if self._stopped == "no":
             return
         job, was = self._job, self.carried
-        certain = self._stopped == "yes" or was.frozen  # include all then: some are only about to stop
+        certain = self._stopped == "yes"  # include all then: some are only about to stop
         self._stopped = "perhaps"
         stopped = [
             task
             for task in job.tasks()
             if certain or task.state == "T" or pod_processes.pending(task.pid, pod_processes.SIGSTOP)
         ]
-        ignored_traps.ignore_again([] if was.frozen else was.trapless)
+        ignored_traps.ignore_again(was.trapless)
         tracer = job.tracer.take_over if job.tracer.wanted else None
         waking.go_on(
             stopped,
@@ -285,7 +285,6 @@ class Freezer:
             was.waits,
             reports=was.reports,
             half=self._half,
-            frozen=was.frozen,
             tracer=tracer,
         )
         if tracer:

@@ -8,7 +8,6 @@ from omcore.capture import clocks, failures, pod_processes
 from omcore.forwarding.forwarder import Forwarder
 from omcore.protocol import frames, pieces
 from omcore.shim import answers
-from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.daemons import Daemons, end_outputs
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
@@ -16,6 +15,7 @@ from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
 from omcore.shim.lifecycle.use import UseCounter
 from omcore.shim.processor.tracer import Tracer
 from omcore.shim.protocol import Phase
+from omcore.shim.side_socket import SideSocket
 from omcore.shim.stdio import Relay
 
 KILL = 9
@@ -24,10 +24,10 @@ _MAX_WAITING_SIGNALS = 256
 
 
 class Job:
-    """A job's processes and their optional helpers: the tracer, lazy page transfer and system call forwarder."""
+    """A job's processes and their optional helpers: the tracer and the system call forwarder."""
 
-    def __init__(self, tracer: Tracer, pages: Pages) -> None:
-        self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
+    def __init__(self, tracer: Tracer, side_socket: SideSocket) -> None:
+        self.tracer, self.side_socket, self.forwarder = tracer, side_socket, Forwarder()
         self.family = Family()
         self.leftovers = Leftovers()
         self.daemons = Daemons()
@@ -57,7 +57,6 @@ class Job:
             root=self.root,
             stopped=self.stopped,
             began=self._began,
-            fetching=self.pages.fetching,
             processor=self.history(),
             has_daemons=bool(self.leftovers.daemons),
             is_worker=bool(self.forwarder.pid),
@@ -71,9 +70,8 @@ class Job:
         return state
 
     def tasks(self) -> list[pod_processes.Task]:
-        """Return the job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
-        other = self.pages.pid or -1
-        return [task for task in pod_processes.tasks() if other not in (task.pid, task.ppid)]
+        """Return the job's processes: all in the pod except PID 1."""
+        return pod_processes.tasks()
 
     def tasks_to_save(self) -> list[pod_processes.Task]:
         """Return `tasks` without the shim's own children that have ended, such as one that has sent a part."""
@@ -193,14 +191,12 @@ class Job:
         self.use.close(self.tasks() if self.leftovers.killed or self.leftovers.daemons else [])
         if self.phase == "running":
             self.phase = "ended"
-        self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
-        if self.leftovers.daemons and self.relay and not self.pages.lost:
+        if self.leftovers.daemons and self.relay:
             end_outputs(self.relay)
         else:
             self.leftovers.daemons = ""
             kill_all()
         self.forwarder.places.drop()
-        self.pages.over()
 
     def forget(self) -> None:
         """Close the streams of a copy that never ran, and return to the phase "empty"."""

@@ -65,8 +65,6 @@ class Parts:
 
     def send_off(self, call: PartCall) -> None:
         """Start moving one process of the job, with its descendants, to another node as a part; see `part.py`."""
-        if self._job.pages.fetching:
-            raise Refused.for_now("its memory is still arriving here")
         if self._job.tracer.catches:
             raise Refused(*TRACED_JOB)
         if self._job.tracer.recorder and self._job.tracer.deputy_files:
@@ -86,7 +84,7 @@ class Parts:
         self._criu.fetch_kdat()
         self._files.watch_directories()
         deputy_looks.prepare(self._job.root, [call.root])
-        line = self._job.pages.stream()
+        line = self._job.side_socket.accept()
         try:
             shared = self._shared_by(call.root, call.memory) if call.worker else None
             watch, history = self._files.watch.copy(), self._job.history()
@@ -169,7 +167,7 @@ class Parts:
 
     def lend(self, call: Call) -> None:
         """Hand out the job's temporary directories for a worker on this node."""
-        with open(self._job.pages.stream(), "wb") as stream:
+        with open(self._job.side_socket.accept(), "wb") as stream:
             self._loans.lend(stream.fileno())
         self._engine.succeed(call)
 

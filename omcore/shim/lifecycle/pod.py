@@ -22,7 +22,6 @@ from omcore.host.processor.past_processors import History, history_of
 from omcore.protocol import records
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
 from omcore.shim import answers, exec, part
-from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.daemons import Daemons
 from omcore.shim.lifecycle.dump import Dumper
@@ -60,26 +59,27 @@ from omcore.shim.protocol import (
     WaiveCall,
 )
 from omcore.shim.safeguards import confirm
+from omcore.shim.side_socket import SideSocket
 from omcore.shim.stdio import Relay
 from omcore.shim.undo_log.remains import Remains
 
 _BLOCKED = 32  # the field of /proc/PID/stat
 _NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
-_STOP_THE_JOB = ("before_freeze", "dump", "ahead", "part", "pause")
+_STOP_THE_JOB = ("dump", "ahead", "part", "pause")
 
 
 class Pod:
     """All objects of one pod.  Only the main loop gets the whole; each object gets the others that it needs."""
 
     def __init__(
-        self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: ProcessorKind | None
+        self, host: Host, hardening: Hardening, kdat: str, side: int, lock: int, kind: ProcessorKind | None
     ) -> None:
         self.host, self._hardening = host, hardening
         self._kind = kind  # of this node's processor
         self._starter: exec.Starter | None = None
         self.pause = Pause()
         self.engine = engine = Engine(self.state)
-        self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
+        self.job = job = Job(Tracer(lambda: self.reaper.reap()), SideSocket(side))
         job.daemons = Daemons(lock)
         self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
@@ -110,7 +110,6 @@ class Pod:
             "memory": ("running", MemoryCall, self.dumper.measure_memory),
             "ahead": ("running", ImagesCall, self.dumper.copy_ahead),
             "quick_images": ("running", Call, self.dumper.quick_images),
-            "before_freeze": ("running", Call, self.dumper.before_freeze),
             "dump": ("running", DumpCall, self.dumper.begin),
             "part": ("running", PartCall, self.parts.send_off),
             "deputies": ("running", DeputiesCall, self._deputies),
@@ -225,7 +224,7 @@ class Pod:
         self.engine.succeed(call)
 
     def _tap(self, call: Call) -> None:
-        tap.hand_over(self._hardening.tap, self.job.pages.stream())
+        tap.hand_over(self._hardening.tap, self.job.side_socket.accept())
         self.engine.succeed(call)
 
     def _probe(self, call: CriuCall) -> None:
@@ -239,7 +238,7 @@ class Pod:
         )
 
     def _pause(self, call: PauseCall) -> None:
-        paging = self.job.pages.fetching or self.job.forwarder.pages or self.dumper.rounds.fd >= 0
+        paging = self.job.forwarder.pages or self.dumper.rounds.fd >= 0
         if paging or self.parts.busy or self.job.last_status is not None:
             raise Refused("others wait for it")
         self.pause.request(call.seconds)

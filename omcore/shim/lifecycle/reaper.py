@@ -70,7 +70,7 @@ class Reaper:
 
     def _is_of_job(self, pid: int) -> bool:
         job, work = self._job, self._criu.run
-        ours = job.pages.pid, job.forwarder.pid, work.pid if work else 0, *pod_processes.OURS, *self._parts.senders
+        ours = job.forwarder.pid, work.pid if work else 0, *pod_processes.OURS, *self._parts.senders
         return job.phase in ("running", "dumping") and pid not in ours
 
     def _may_be_traced(self) -> bool:
@@ -104,9 +104,6 @@ class Reaper:
         elif work and pid == work.pid:
             if exited:
                 self._criu_done(work, status)
-        elif pid == self._job.pages.pid:
-            if exited:
-                self._pages_done(status)
         elif pid == self._job.root and self._job.leftovers.root_status is None:  # else the PID is another's now
             self._root_changed(status)
         elif pid == self._job.forwarder.pid:
@@ -132,35 +129,6 @@ class Reaper:
         leftovers_ms = LOOK_MS if job.leftovers.has_heir or job.leftovers.root_status is not None else None
         due = job.family.look_at_stop(job.stopped, job.relay, job.needs_no_deputy), leftovers_ms
         return min((one for one in due if one is not None), default=None)
-
-    def pages_ready(self) -> None:
-        """Proceed with a lazy move once criu has written the images, or its page daemon is ready."""
-        ready, work = self._job.pages.is_ready(), self._criu.run
-        if not ready or work is None:
-            return  # it has ended, and will be reaped
-        self._job.pages.pid = work.pid
-        if self._job.phase != "restoring":
-            self._criu.end()
-            self._answer(work, 0)
-            return
-        try:
-            self._restorer.pages_ready(work)
-        except Exception as error:
-            self._restorer.give_up(work, error)
-
-    def _pages_done(self, status: int) -> None:
-        """Handle the exit of the criu that sent pages, or of the guardian that received them."""
-        fetching = self._job.pages.fetching
-        self._job.pages.over()
-        if not fetching:
-            return
-        if status == 0:
-            self._engine.tell_whole()
-        elif self._job.phase == "restored":
-            os._exit(3)  # the copy never ran, so only this pod ends, not the job
-        elif self._job.phase == "running":
-            self._job.pages.lost = not self._job.killed  # that signal strikes the guardian too
-            kill_all()
 
     def _server_ended(self, status: int) -> None:
         """Handle the exit of the forwarding server, without which a worker cannot run."""

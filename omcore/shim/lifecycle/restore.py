@@ -102,7 +102,6 @@ class Restorer:
             with Transaction() as restore:
                 restore.on_rollback("its streams", self._job.forget)
                 restore.on_rollback("the memory that was copied ahead", self.store.close)
-                restore.on_rollback("the transfer of its pages", self._job.pages.over)
                 if call.rehearsal:
                     real, images = images, _for_rehearsal(images)
                     os.close(real)
@@ -111,12 +110,7 @@ class Restorer:
                 except (ValueError, LookupError, TypeError) as error:
                     raise Refused(f"the relay state is damaged: {error}") from error
                 restore.on_rollback("its processes", self._kill_copy)
-                if call.fetch:  # the daemon first; the restore begins when it is ready
-                    home = self._hardening.home
-                    fetch = home.inside(call.fetch) if home else call.fetch
-                    pid = self._job.pages.fetch(lambda more: exec.start_criu(fetch, images, None, more=more), images)
-                else:
-                    pid = self._start_restore(saved, images)
+                pid = self._start_restore(saved, images)
                 work = self._criu.begin(call, pid, images)
                 work.saved, work.undo = saved, restore
                 self._job.phase = "restoring"
@@ -164,7 +158,7 @@ class Restorer:
         with inner_terminals.numbers_reserved(terminal_files.numbers(images), spare):
             job.relay = Relay.load(saved_streams.ENTRY.read(saved))
         carried.before_restore(images, saved, call.last_copy, self._until_restored, self._stand_ins.hold)
-        if call.tested_criu and not call.fetch and len(saved["pids"]) > 1:
+        if call.tested_criu and len(saved["pids"]) > 1:
             inherited.mark(images)
         if hardening.own_net:
             self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
@@ -198,10 +192,6 @@ class Restorer:
             while os.WIFSTOPPED(os.waitpid(work.pid, 0)[1]):
                 kill_all()
                 ptrace.let_go(work.pid)
-
-    def pages_ready(self, work: CriuRun) -> None:
-        """Start the restore of a lazy move, now that the page daemon is ready."""
-        work.pid = self._start_restore(work.saved, work.images)
 
     def _serve_worker(self, worker: WorkerState, root: int) -> None:
         forwarder = self._job.forwarder
@@ -308,8 +298,7 @@ class Restorer:
             self._freezer.lease.begin()
             if self._freezer.lease.guarded:
                 confirm(call, "leased")
-            if not call.fetch:  # pages that were fetched lazily cannot be fetched again
-                self._freezer.mark_held()
+            self._freezer.mark_held()
             self._engine.succeed(call, answers.Restored(micro(took), tuple(self._told), self._files.scratch.conflict))
             restore.commit()  # the engine discards a copy by killing its pod
 
@@ -358,8 +347,6 @@ class Restorer:
         if relay.pty and (terminal := saved_streams.ENTRY.read(saved).pty):
             relay.pty.apply(terminal.mode)
             relay.pty.set_foreground(terminal.foreground)
-        if call.fetch and not job.pages.begin():
-            raise Refused("the transfer of its memory stalled", "Try again.")
         carried.load(work.images, saved, job.clock())
         carried.give(work.images, saved, found, self._freezer.missing)
         if not self._locks.is_late:

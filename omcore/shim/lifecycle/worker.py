@@ -21,7 +21,7 @@ class WorkerCalls:
     """Passes an engine's calls on to the worker's forwarder, and stops the worker where that is needed."""
 
     def __init__(self, job: Job, engine: Engine, freezer: Freezer, userns: bool) -> None:
-        self._forwarder, self._pages = job.forwarder, job.pages
+        self._forwarder, self._side_socket = job.forwarder, job.side_socket
         self._tracer = job.tracer
         self._engine, self._freezer, self._userns = engine, freezer, userns
 
@@ -29,7 +29,7 @@ class WorkerCalls:
         """Give the engine a new socket that delivers the system calls which this worker forwards to its job."""
         if not self._forwarder.pid:
             raise Refused("it is not a worker")
-        with open(self._pages.stream(), "wb") as stream, open(self._forwarder.new_line(), "wb") as line:
+        with open(self._side_socket.accept(), "wb") as stream, open(self._forwarder.new_line(), "wb") as line:
             syscalls.send_fds(stream.fileno(), [line.fileno()])
         self._engine.succeed(call)
 
@@ -47,7 +47,7 @@ class WorkerCalls:
 
     def borrow(self, call: BorrowCall) -> None:
         """Mount the job's temporary directories in the pod of its worker, which is on the same node."""
-        with open(self._pages.stream(), "wb") as stream:
+        with open(self._side_socket.accept(), "wb") as stream:
             os.set_blocking(stream.fileno(), False)
             handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
         try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from omcore.capture.kinds.memory import attributes
-from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
@@ -29,11 +28,10 @@ class ProcessorArrival:
         # Images that name no processor come only from one that this one can stand in for.
         self._history = History.parse(saved["processor"]) if saved["processor"] else History(dest)
         self._source, self._dest, self._saved = self._history.last, dest, saved
-        self._is_lazy = SavedFacts.of(saved).lazy
 
     def check_images(self, images: int) -> None:
         """Check that the images fit the destination's processor, before CRIU runs."""
-        allowed_processors.check(self._history, self._dest, self._is_lazy)
+        allowed_processors.check(self._history, self._dest)
         if self._source.layout != self._dest.layout:
             registers.check_images(images, self._source, self._dest)
             if PKRU not in self._dest.layout and attributes.has_keys(self._saved):
@@ -41,7 +39,7 @@ class ProcessorArrival:
 
     def fit(self, images: int, found: list[procfs.Stat], verify: bool) -> History:
         """Adapt the stopped, compared copy to this processor; return the updated record of the job's processors."""
-        if (verify or self._source != self._dest) and not self._is_lazy:
+        if verify or self._source != self._dest:
             for task in found:
                 if not task.ended:
                     self._fit_process(images, task)

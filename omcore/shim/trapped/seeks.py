@@ -1,6 +1,6 @@
 """Answers a job's seeks in the standard streams that stand for its caller's files (`inherited/redirections.py`).
 
-The filter notifies the shim, and needs no tracer.  So the job can still be debugged, move lazily, and have parts.
+The filter notifies the shim, and needs no tracer.  So the job can still be debugged, and have parts.
 Every call but flock() is answered at once.  CRIU never sees the filter, and each new pod installs its own.
 """
 

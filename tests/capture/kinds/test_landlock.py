@@ -62,7 +62,7 @@ def test_root_tells_another_users_confined_process_from_a_free_one():
             child.send_signal(signal.SIGSTOP)
             try:
                 with expectation:
-                    landlock.refuse(ProcessTree(child.pid, False, False, procfs.stats([child.pid])))
+                    landlock.refuse(ProcessTree(child.pid, False, procfs.stats([child.pid])))
             finally:
                 child.send_signal(signal.SIGCONT)
             child.stdin.write(b"\n")

@@ -8,17 +8,17 @@ import tempfile
 import threading
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from omcore.capture.kinds.memory import contents, nameless
-from omcore.capture.kinds.memory.calls_inside import AgentSession, Helpers
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.host.linux import procfs
 from tests.support.adoptkit import CAN_ADOPT, adopted
 from tests.support.engines.kit import pair, until
 from tests.support.engines.parts import job as job_with_parts
 from tests.support.pods.kit import CRIU, PYTHON
-from tests.support.pods.lazy import move as move_lazily
 from tests.support.pods.rootless import AS_USER, run_as_user
 from tests.support.scenes import memorykit
 from tests.support.scenes.memorykit import FILES, MUTEXES, TOOLS
@@ -80,16 +80,6 @@ def test_a_file_that_an_update_removes_goes_along(scene):
         run_as_user("memorykit", f"{scene} {place}")
 
 
-@pytest.mark.usefixtures("big_pipes")
-async def test_a_lazy_move_keeps_mutexes():
-    async with memorykit.running(MUTEXES.replace('checks["word of a thread"]', "_")) as (here, job, place):
-        lazily = await move_lazily(here, job)
-        await job.sink.until(lambda: not lazily.dest.fetching)
-        await lazily.source.retire()
-        await memorykit.right(job)
-        await memorykit.releases_when_killed(job, place)
-
-
 async def test_a_part_keeps_its_memory_and_mutexes(root, ash, birch):
     await pair(ash, birch)
     (root / "part.py").write_text(TOOLS + UNTIL_STOP + FILES.removesuffix("serve()\n") + MUTEXES)
@@ -136,7 +126,7 @@ def test_the_file_of_a_frozen_process_is_read_from_its_mappings():
         (file,) = nameless.find({pid: procfs.smaps(pid)}).values()
         pages = {}
         reading = contents.PageReader(True, lambda at, data: pages.update(enumerate(data[::4096], at // 4096)))
-        reading.read(file, Helpers(frozen=True))
+        reading.read(file, SimpleNamespace(agent=lambda pid: None))
     assert (reading.size, pages) == (4 * 4096, {0: 1, 2: 3, 3: 4})
 
 

@@ -45,7 +45,7 @@ async def test_a_child_that_runs_again_at_the_second_look_is_reported(family, be
     parent, child = family
     reports = StopReports()
     await send(child, before)
-    reports.collect(ProcessTree(parent, rootless=False, frozen=False, tasks=procfs.stats(family)))
+    reports.collect(ProcessTree(parent, rootless=False, tasks=procfs.stats(family)))
     await send(child, between)
-    reports.collect_again(ProcessTree(parent, rootless=False, frozen=False, tasks=procfs.stats(family)))
+    reports.collect_again(ProcessTree(parent, rootless=False, tasks=procfs.stats(family)))
     assert reports.continued == [child] * continued

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import mmap
 import os
 import resource
 import signal
@@ -109,19 +110,16 @@ def test_the_error_of_a_short_lived_child_is_the_callers():
         in_child.run(lambda: int("x"))
 
 
-def test_code_space_is_mapped_once_and_never_while_the_process_is_frozen(child):
-    with pytest.raises(SeizeError, match="frozen cgroup"):
-        detours.take_room(child.pid, 10, frozen=True)
+def test_code_space_is_mapped_once(child):
     with AgentSession(child.pid):
         first = detours.take_room(child.pid, 10)
-    assert detours.take_room(child.pid, 10, frozen=True) == first + 10
+    assert detours.take_room(child.pid, 10) == first + 10
 
 
 def test_the_programs_own_anonymous_code_is_no_room_for_detours(child):
     with AgentSession(child.pid) as agent:
         page = page_in(agent, protection=5)
-        with pytest.raises(SeizeError, match="frozen cgroup"):
-            detours.take_room(child.pid, 10, frozen=True)
+        assert not page <= detours.take_room(child.pid, 10) < page + mmap.PAGESIZE
         assert pod_processes.peek(child.pid, page, 16) == bytes(16)
 
 

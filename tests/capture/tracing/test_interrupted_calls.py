@@ -165,9 +165,8 @@ def test_a_restarted_call_is_recognised_only_while_its_thread_sleeps_in_it(waiti
     child = restarted(waiting("libc.poll(0, 0, 600_000)", POLL))
     if b"poll" not in procfs.read(child.pid, "wchan"):
         pytest.skip("this kernel does not name the place")
-    assert [row[:2] for row in interrupted_calls.before_freeze([child.pid])] == [(child.pid, POLL)]
-    assert interrupted_calls.before_freeze([child.stop().pid]) == ()
-    assert not Waits([child.pid], Clock()).endangered([])
+    assert [wait.number for wait in Waits([child.pid], Clock()).save([child.pid])] == [POLL]
+    assert not Waits([child.stop().pid], Clock()).endangered([])
 
 
 def test_the_sleep_of_a_process_that_the_user_had_stopped_is_not_made_longer(waiting):

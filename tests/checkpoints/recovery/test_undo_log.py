@@ -206,7 +206,7 @@ async def test_the_log_follows_a_move_covers_an_older_checkpoint_and_ends_with_t
     directory = log_of(job)
     await until(lambda: [segment[1] for segment in records.segments_in(str(directory))] == [2, 3])
     await job.do("put('log', '2', 'a'), put('state', 'second')")
-    await ash.client.migrate(job.id, "birch", lazy=True)
+    await ash.client.migrate(job.id, "birch")
     assert job.runs_on(ash, birch) == ["birch"]
     await job.do("put('log', '3', 'a'), os.remove('older')")
     await birch.reboot()

@@ -410,7 +410,7 @@ def _clocks():
     return [time.process_time(), *os.times()[:4], *usage, min(resource.getrusage(0).ru_maxrss, _PEAK_KIB)]
 
 
-_PEAK_KIB = len(b"x" * (48 << 20)) >> 10  # above what a restore touches; a lazy move drops only a peak before exec()
+_PEAK_KIB = len(b"x" * (48 << 20)) >> 10  # above what a restore touches
 readings = _clocks()
 
 

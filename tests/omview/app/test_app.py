@@ -935,8 +935,7 @@ async def test_what_would_be_refused_can_be_asked_for_in_another_way() -> None:
     client.plan = picky  # type: ignore[method-assign]
     async with running(client, "3", "m") as (app, pilot):
         await shows(app, pilot, "f files check   c connections refuse")
-        assert "lazy" not in text(app)  # it is small
-        await pilot.press("l", "f")
+        await pilot.press("f")
         await shows(app, pilot, "asking …")
         await pilot.press("y", "c")  # nothing is moved, nor asked twice, before the answer
         gate.set()

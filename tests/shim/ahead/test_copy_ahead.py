@@ -189,6 +189,16 @@ async def test_a_drain_sends_a_small_job_once_and_forecasts_that(ash: Engine, bi
     assert moved.ahead is None
 
 
+async def test_lazy_asks_for_a_copy_ahead_where_a_move_would_be_plain(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await Job(ash, replace(spec(sys.executable, "-c", HOLDS + "input()"), lazy=True)).start()
+    migrator = ash.node.jobs.migrator
+    assert (await migrator.plan(job.id, drains=True)).targets[0].ahead_bytes
+    assert mostly_ahead(await migrator.migrate(Migrate(job.id, "birch"), "drain"))
+    assert mostly_ahead(await job.client.migrate(job.id, "home", pace=Pace(ahead=False, freeze_s=600.0), lazy=True))
+    assert (await migrator.migrate(Migrate(job.id, "birch", lazy=False), "drain")).ahead is None
+
+
 @pytest.mark.long
 async def test_the_forecast_tells_a_quiet_job_from_a_busy_one(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)

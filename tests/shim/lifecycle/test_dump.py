@@ -19,7 +19,7 @@ def call(tmp_path, monkeypatch):
     monkeypatch.setattr(pod_processes, "mostly_waits", lambda _: False)  # that depends on the load of the machine
     (tmp_path / "images").mkdir()
     argv = ["/bin/sh", "-c", "exit 1"]
-    unset = dict.fromkeys(("lazy", "ahead", "streamed", "verify", "to_file"), False)
+    unset = dict.fromkeys(("ahead", "streamed", "verify", "to_file"), False)
     return {"images": f"{tmp_path}/images", "argv": argv, "timeout": 20, "tcp": "", "scratch": None, **unset}
 
 
@@ -27,10 +27,6 @@ def call(tmp_path, monkeypatch):
     ("change", "fields", "reason"),
     [
         (lambda rig: None, {"images": ""}, "has just come from another pod"),
-        (lambda rig: setattr(rig.job.pages, "fetching", True), {}, "its memory is still arriving"),
-        (lambda rig: setattr(rig.job.forwarder, "pid", -2), {"lazy": True}, "a worker cannot move lazily"),
-        (lambda rig: setattr(rig.job.tracer, "recorder", object()), {"lazy": True}, "its calls on files are trapped"),
-        (lambda rig: setattr(rig.job.tracer, "catches", True), {"lazy": True}, "it is traced on this processor"),
         (lambda rig: setattr(rig.job.leftovers, "root_status", 0), {}, "its first process has ended"),
         (lambda rig: setattr(rig.pod.files.scratch, "apart", ["/tmp"]), {}, "its files in /tmp would stay behind"),
         (lambda rig: rig.space.cat(), {}, "(cat) left the job's tree"),

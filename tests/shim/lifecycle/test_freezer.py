@@ -19,7 +19,7 @@ pytestmark = UNFILTERED
 
 
 def begun(rig):
-    rig.pod.freezer.begin_dump(dump := Transaction(), WholeJob(), lazy=False, verify=False)
+    rig.pod.freezer.begin_dump(dump := Transaction(), WholeJob(), verify=False)
     return dump
 
 

@@ -9,7 +9,6 @@ from omcore.capture import pod_processes
 from omcore.host.linux import ptrace
 from omcore.protocol import frames, pieces
 from omcore.shim.lifecycle import leftovers
-from omcore.shim.protocol import DumpCall
 from tests.shim.kit import PodEnded, echoes, exit_code, hold, is_traced, kill, reaches, stop
 
 
@@ -142,24 +141,3 @@ def test_a_worker_ends_only_after_its_server_has_delivered(rig, monkeypatch):
     server.stdin.close()
     rig.reap_until(lambda: rig.job.phase == "ended")
     assert rig.job.status == 0
-
-
-@pytest.mark.parametrize("fetching", [False, True])
-def test_the_death_of_a_page_helper_loses_the_job_only_while_pages_are_missing(rig, fetching):
-    rig.run()
-    rig.job.pages.pid, rig.job.pages.fetching = rig.space.cat().pid, fetching
-    kill(rig.job.pages.pid)
-    rig.pod.reaper.reap()
-    assert rig.job.pages.lost == fetching
-
-
-@pytest.mark.parametrize("is_ready", [False, True])
-def test_a_lazy_dump_is_answered_when_its_criu_serves_pages(rig, monkeypatch, is_ready):
-    rig.run()
-    criu, call = rig.space.cat().pid, DumpCall(op="dump", argv=[], timeout=20, images="")
-    rig.pod.criu.begin(call, criu, os.open("/", os.O_RDONLY))
-    monkeypatch.setattr(rig.pod.dumper, "finish", lambda *_: rig.pod.engine.succeed(call))
-    monkeypatch.setattr(rig.job.pages, "is_ready", lambda: is_ready)
-    rig.job.phase = "dumping"
-    rig.pod.reaper.pages_ready()
-    assert (rig.reply() is not None, rig.job.pages.pid) == (is_ready, criu * is_ready)

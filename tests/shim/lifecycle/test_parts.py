@@ -18,7 +18,6 @@ def put(rig, path, value):
 @pytest.mark.parametrize(
     ("state", "worker", "reason"),
     [
-        (["job.pages.fetching"], False, "its memory is still arriving"),
         (["job.tracer.catches"], False, TRACED_JOB[0]),
         (["job.tracer.recorder", "job.tracer.deputy_files"], False, "its job seeks in its output file"),
         (["job.tracer.recorder"], False, "calls on files are watched, as for checkpoints"),

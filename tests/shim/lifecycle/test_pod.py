@@ -82,9 +82,9 @@ def test_a_task_that_leaves_something_ends_the_series(rig):
 
 def test_a_job_is_not_paused_while_others_wait_for_it(rig):
     rig.run()
-    rig.job.pages.fetching = True
+    rig.job.last_status = 0
     assert rig.refusal("pause", seconds=60) == "others wait for it"
-    rig.job.pages.fetching = False
+    rig.job.last_status = None
     assert rig.call("pause", seconds=60)["state"]["paused"]
 
 

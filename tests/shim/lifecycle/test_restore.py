@@ -102,7 +102,6 @@ def failed_cleanup(copy):
         ),
         (daemon, {}, "its daemon cat came back outside of the job's tree"),
         (failed_cleanup, {}, "its network may not be as before"),
-        (id, {"fetch": ["criu"]}, "the transfer of its memory stalled"),
         (id, {"verify": True}, "its memory cannot be verified"),
         (traced_worker, {}, "such a worker cannot be traced"),
         (traced_original, {}, "cannot tell which processor it has"),

@@ -13,9 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
-import pytest
 
-from omcore.errors import OmError
 from omcore.files.home_mount import CACHES, served_users
 from omcore.host.linux import procfs
 from omcore.jobs.ownership import lends_unasked
@@ -161,8 +159,6 @@ async def a_job_keeps_its_lock_and_outlives_its_server():
 
     async with system_engines() as (ash, birch), shell(ash, ANA, on="") as ana:
         assert await ana.say("exec 7>>/srv/ana/lock; flock 7") == ""
-        with pytest.raises(OmError, match="CRIU never works as root on a user's image"):
-            await ana.client.migrate(ana.job, "birch", lazy=True)
         assert (await ana.client.migrate(ana.job, "birch")).ok
         assert await ana.say("stat -f -c %T /srv/ana") == "fuseblk"
         assert not is_free()

@@ -2,7 +2,6 @@
 
 bare_hop.py send ADDRESS DIR PID...     dump each process, send its images, end it; all PIDs at once
 bare_hop.py receive ADDRESS DIR COUNT   wait for the images of so many processes, restore each
-bare_hop.py lazy-send, lazy-receive     the same, with memory that follows after the restore (CRIU's page server)
 
 Each end runs inside its host. As fast as it can be done by hand: from tmpfs to tmpfs, sendfile out and one big buffer
 in, a connection made before the freeze; no check, no encryption, no order kept safe. DIR must lie on a tmpfs.
@@ -20,15 +19,12 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
 
 from omcore.host.criu import find_criu
 
-PORT, PAGES_PORT = 47123, 47124
+PORT = 47123
 BUFFER = 1 << 20
 HEADER = struct.Struct(">I")
-Send = Callable[[tuple[str, ...], socket.socket, str, str], None]
-Receive = Callable[[tuple[str, ...], socket.socket, str], None]
 
 
 def find() -> tuple[str, ...]:
@@ -75,38 +71,6 @@ def ship(line: socket.socket, images: str) -> None:
             line.sendfile(file)
 
 
-def begin(command: tuple[str, ...], verb: str, images: str, *more: str) -> subprocess.Popen[bytes]:
-    """Start a CRIU that goes on in the background; returns when it says that it is ready."""
-    ours, theirs = os.pipe()
-    words = [*command, verb, "-D", images, "-o", f"{verb}.log", "--manage-cgroups=ignore", "--status-fd", str(theirs)]
-    if verb == "lazy-pages":
-        words.remove("--manage-cgroups=ignore")
-    process = subprocess.Popen([*words, *more], stdin=subprocess.DEVNULL, pass_fds=(theirs,))
-    os.close(theirs)
-    with open(ours, "rb") as status:
-        if not status.read(1):
-            raise SystemExit(f"criu {verb} did not begin")
-    return process
-
-
-def send_lazily(command: tuple[str, ...], line: socket.socket, images: str, pid: str) -> None:
-    """Dump all but the pages, ship, serve pages until all have gone; CRIU then ends the process."""
-    serving = begin(command, "dump", images, "-t", pid, "--lazy-pages", "--port", str(PAGES_PORT))
-    ship(line, images)
-    serving.wait()
-
-
-FETCHING: list[subprocess.Popen[bytes]] = []
-
-
-def receive_lazily(command: tuple[str, ...], line: socket.socket, images: str) -> None:
-    """Take the images, restore; returns when it runs, and leaves the fetching to the background."""
-    take(line, images)
-    source = ("--page-server", "--address", line.getpeername()[0], "--port", str(PAGES_PORT))
-    FETCHING.append(begin(command, "lazy-pages", images, *source))
-    criu(command, "restore", images, "-d", "--lazy-pages")
-
-
 def receive_one(command: tuple[str, ...], line: socket.socket, images: str) -> None:
     """Take the images, restore, leave the process running."""
     take(line, images)
@@ -133,7 +97,7 @@ def at_once(work: list[threading.Thread]) -> None:
         thread.join()
 
 
-def send(address: str, images: str, pids: list[str], one: Send = send_one) -> None:
+def send(address: str, images: str, pids: list[str]) -> None:
     """Everything this end does."""
     command = find()
     lines = [socket.create_connection((address, PORT), timeout=20) for _ in pids]
@@ -143,7 +107,7 @@ def send(address: str, images: str, pids: list[str], one: Send = send_one) -> No
     print(f"BEGIN {time.time()}", flush=True)
     at_once(
         [
-            threading.Thread(target=one, args=(command, line, place, pid))
+            threading.Thread(target=send_one, args=(command, line, place, pid))
             for line, place, pid in zip(lines, places, pids, strict=True)
         ]
     )
@@ -151,7 +115,7 @@ def send(address: str, images: str, pids: list[str], one: Send = send_one) -> No
         shutil.rmtree(place)
 
 
-def receive(address: str, images: str, count: int, one: Receive = receive_one) -> None:
+def receive(address: str, images: str, count: int) -> None:
     """Everything that end does."""
     command = find()
     places = [fresh(f"{images}-{number}") for number in range(count)]
@@ -159,11 +123,12 @@ def receive(address: str, images: str, count: int, one: Receive = receive_one) -
         print("LISTENING", flush=True)
         lines = [server.accept()[0] for _ in places]
     at_once(
-        [threading.Thread(target=one, args=(command, line, place)) for line, place in zip(lines, places, strict=True)]
+        [
+            threading.Thread(target=receive_one, args=(command, line, place))
+            for line, place in zip(lines, places, strict=True)
+        ]
     )
     print(f"END {time.time()}", flush=True)
-    for process in FETCHING:
-        process.wait()
     for place in places:
         shutil.rmtree(place)
 
@@ -172,9 +137,5 @@ if __name__ == "__main__":
     match sys.argv[1]:
         case "send":
             send(sys.argv[2], sys.argv[3], sys.argv[4:])
-        case "lazy-send":
-            send(sys.argv[2], sys.argv[3], sys.argv[4:], send_lazily)
-        case "lazy-receive":
-            receive(sys.argv[2], sys.argv[3], int(sys.argv[4]), receive_lazily)
         case _:
             receive(sys.argv[2], sys.argv[3], int(sys.argv[4]))

@@ -76,8 +76,8 @@ class Rings(StateKind):
         self._lacking: list[Ring] = []
 
     def take_out(self, tree: ProcessTree) -> None:
-        """Remove the job's rings, unless a cgroup holds it so that it can make no calls.  Raises Refused."""
-        found = [] if tree.frozen else used(tree.living)
+        """Remove the job's rings.  Raises Refused."""
+        found = used(tree.living)
         inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
         try:
             if len(inodes) < len(found):

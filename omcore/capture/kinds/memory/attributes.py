@@ -121,12 +121,12 @@ def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
     }
 
 
-def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> Attributes | None:
+def save(images: int, pid: int, mappings: list[Mapping], in_dispute: set[int]) -> Attributes | None:
     """Return the protection keys, seals, names, locks and MDWE flags of a stopped process's memory; usually None.
 
     `in_dispute`: the start addresses of inherited mappings whose protection or lock CRIU may restore wrongly.
     """
-    with Helpers(frozen) as helpers:
+    with Helpers() as helpers:
         allocated = keys.allocated(images, pid, mappings, helpers)
         future = _future_locking(pid, mappings, helpers) if any("lo" in one.flags for one in mappings) else 0
         denied = _denies_write_execute(pid, helpers)

@@ -42,7 +42,7 @@ def keep_held(pids: Iterable[int], until: contextlib.ExitStack) -> None:
 
 
 class AgentSession:
-    """Context manager for an `Agent` in one thread, which must not be frozen; raises SeizeError or OSError."""
+    """Context manager for an `Agent` in one thread; raises SeizeError or OSError."""
 
     def __init__(self, thread: int) -> None:
         self._thread = thread
@@ -59,10 +59,9 @@ class AgentSession:
 
 
 class Helpers:
-    """Context manager that creates one `Agent` per process on demand.  `frozen`: no process can make system calls."""
+    """Context manager that creates one `Agent` per process on demand."""
 
-    def __init__(self, frozen: bool) -> None:
-        self._frozen = frozen
+    def __init__(self) -> None:
         self._agents: dict[int, Agent | None] = {}
         self._entered: list[AgentSession] = []
 
@@ -78,14 +77,14 @@ class Helpers:
 
     def agent(self, pid: int) -> Agent | None:
         """Return the agent in a process; None if it cannot have one."""
-        if pid not in self._agents and not self._frozen:
+        if pid not in self._agents:
             self._agents[pid], inside = None, AgentSession(pid)
             try:
                 self._agents[pid] = inside.__enter__()
             except SeizeError:
                 return None
             self._entered.append(inside)
-        return self._agents.get(pid)
+        return self._agents[pid]
 
 
 def pending_report(child: procfs.Stat, kind: int) -> tuple[int, int]:

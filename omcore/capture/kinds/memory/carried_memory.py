@@ -61,24 +61,19 @@ class CarriedMemory:
         """Correct the names of deleted files.  Call before /tmp is copied, as this removes CRIU's links there."""
         deleted_names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
 
-    def save(self, images: int, saved: dict[str, Any], mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> None:
-        """Complete the images of the stopped tree, and add its entries to `saved`; raises OSError, ValueError.
-
-        `frozen`: a cgroup holds the tree, so that it cannot make calls.
-        """
+    def save(self, images: int, saved: dict[str, Any], mappings: dict[int, list[procfs.Mapping]]) -> None:
+        """Complete the images of the stopped tree, and add its entries to `saved`; raises OSError, ValueError."""
         lookups = self._lookups
-        if late := first_code.save(images, lookups.hidden_code if lookups else {}, mappings, frozen):
+        if late := first_code.save(images, lookups.hidden_code if lookups else {}, mappings):
             raise stand_ins.Unanswered(f"CRIU could not be kept from writing into its mapping of {late}")
         record_locks.add_missing(images, list(mappings))
         if self._rootless:
-            stand_ins.fill(images, mappings, lookups, frozen)
+            stand_ins.fill(images, mappings, lookups)
         runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)
-        if runs and frozen:
-            raise ValueError("it has memory that it cannot read itself, which only a plain move carries")
         own, in_dispute = {}, attributes.disputed(mappings)
         for pid, its in mappings.items():
             attributes.fix_images(images, pid, its)
-            if found := attributes.save(images, pid, its, frozen, in_dispute):
+            if found := attributes.save(images, pid, its, in_dispute):
                 own[pid] = found
         self.exits.find(mappings, images)
         attributes.ENTRY.write(saved, own)

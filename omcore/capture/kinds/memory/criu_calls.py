@@ -52,7 +52,7 @@ class Terminals(Protocol):
 class CriuCalls:
     """Intercepts system calls of the CRIU process that was started last.
 
-    Keep calling `serve` until CRIU exits: a lazy dump continues after the images are complete.
+    Keep calling `serve` until CRIU exits.
     """
 
     def __init__(self) -> None:

@@ -13,7 +13,6 @@ from typing import Any
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
 from omcore.capture.kinds.memory.calls_inside import AgentSession
-from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
@@ -60,14 +59,10 @@ class Exits:
         _LISTS.write(saved, self._lists)
         _WORDS.write(saved, self._words)
 
-    def disarm_original(self, frozen: bool) -> None:
-        """Keep the original's exit from writing to shared memory; call once nothing reads its memory any more.
-
-        `frozen`: it cannot make system calls, so only its robust lists are emptied.
-        """
-        self._emptied = True
-        robust_lists.empty(self._lists)
-        for word in () if frozen else self._words:
+    def disarm_original(self) -> None:
+        """Keep the original's exit from writing to shared memory; call once nothing reads its memory any more."""
+        self._empty_lists()
+        for word in self._words:
             self._calls.append((word.thread, "set_tid_address", (word.address,)))
             _call(word.thread, "set_tid_address", (0,))
 
@@ -78,7 +73,6 @@ class Exits:
         threads = [one.thread for one in self._lists] + [one.thread for one in self._words]
         if any(thread < 2 or thread not in saved["pids"] for thread in threads):
             raise ValueError("it names a thread that is not the job's")
-        self._emptied = SavedFacts.of(saved).lazy  # its pages come from the disarmed original
         for one in self._lists:
             with image_entries.editing(images, Core, one.thread) as (core,):
                 core.thread.robust_list_size = 0
@@ -91,7 +85,11 @@ class Exits:
     def disarm_unlisted(self, pids: list[int]) -> None:
         """Empty the robust mutex lists of a restored copy whose images, from an older file, do not name them."""
         self._lists = robust_lists.in_use(thread for pid in pids for thread in procfs.threads(pid))
-        self.disarm_original(frozen=True)
+        self._empty_lists()
+
+    def _empty_lists(self) -> None:
+        self._emptied = True
+        robust_lists.empty(self._lists)
 
     def arm(self) -> None:
         """Restore the robust lists and set_tid_address() words; call before any thread of the copy runs."""

@@ -41,7 +41,7 @@ def any_in(pids: list[int]) -> bool:
     return False
 
 
-def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> str:
+def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> str:
     """Restore PROT_EXEC, in the images, on mappings shown to CRIU without it.  Raises OSError or ValueError.
 
     Returns the path of a file that was mapped too late to be hidden from CRIU, or "".
@@ -51,7 +51,7 @@ def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[proc
             for entry in entries:
                 entry.protection |= _EXECUTE
     late = {pid: one for pid in mappings.keys() - hidden for one in find(pid, mappings[pid])[:1] if not one.shared}
-    if frozen or not late:
+    if not late:
         return ""
     for pid, one in late.items():
         _follow_the_file(pid, one.start)

@@ -13,7 +13,7 @@ from omcore.host.linux import procfs
 _SHMID_BITS = 0xFFFFFFFF
 
 
-def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookups | None, frozen: bool) -> None:
+def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookups | None) -> None:
     """Add nameless files' contents to the images; raises OSError, or ValueError if CRIU may have saved one wrongly."""
     files = nameless.find(mappings)
     if not files:
@@ -28,7 +28,7 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
     inodes = {inode.shmid: inode for inode in image_entries.read(images, MemfdInode)}
     same: dict[int, int] = {}  # by the ID of a stand-in's inode: that of the inode with the contents
     number = page_images.last_number(images)
-    with Helpers(frozen) as helpers:
+    with Helpers() as helpers:
         for key, stand_ins in lookups.empty.items():
             file, entries = files[key], [inodes[inode & _SHMID_BITS] for inode in stand_ins]
             # CRIU has saved the file itself if a descriptor of it is on its way through a socket.

@@ -40,8 +40,6 @@ def correct(tree: ProcessTree) -> None:
     """Write the hidden statuses into the images; raises OSError or ValueError."""
     for task in tree.tasks:
         if task.ended and task.ppid in tree.living and is_hidden(task.pid):
-            if tree.frozen:
-                raise ValueError(f"Linux hides how its child {task.pid} has ended")
             if how := inexact(status := _ask_parent(task)):
                 raise ValueError(f"its child {task.pid} has ended with {how}, and was not waited for")
             with image_entries.editing(tree.images, Core, task.pid) as (core,):

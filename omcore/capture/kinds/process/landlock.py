@@ -38,7 +38,7 @@ Identity = tuple[int, int]
 
 def refuse(tree: ProcessTree) -> None:
     """Raise `Refused` if a thread of the stopped tree is confined, or ValueError if one may be and cannot be asked."""
-    for who, status in _ask(tree.tasks, can_call=not tree.frozen):
+    for who, status in _ask(tree.tasks):
         if status["NoNewPrivs"] != "0" and not _inherits_switch(tree):  # Landlock requires that switch
             raise ValueError(f"{who} may be confined by Landlock, and cannot be asked")
 
@@ -46,10 +46,10 @@ def refuse(tree: ProcessTree) -> None:
 def explain_failure(tasks: list[pod_processes.Task]) -> None:
     """Raise `Refused` if a thread of these stopped tasks is confined.  Such rules can make CRIU fail inside it."""
     with contextlib.suppress(OSError):  # a process has ended
-        _ask(tasks, can_call=True)
+        _ask(tasks)
 
 
-def _ask(tasks: list[pod_processes.Task], can_call: bool) -> list[tuple[str, dict[str, str]]]:
+def _ask(tasks: list[pod_processes.Task]) -> list[tuple[str, dict[str, str]]]:
     """Raise `Refused` for a confined thread.  Return the process and the status of each one that cannot be asked."""
     if libc.syscall(NATIVE["landlock_create_ruleset"], None, 0, _VERSION) < 0:
         return []
@@ -58,7 +58,7 @@ def _ask(tasks: list[pod_processes.Task], can_call: bool) -> list[tuple[str, dic
     try:
         for task in (task for task in tasks if not task.ended and _sees_us(task.pid)):
             who = f"{task.name} {task.pid}"
-            answers = _answers(task.pid, witnesses) if can_call else {}
+            answers = _answers(task.pid, witnesses)
             for thread in procfs.threads(task.pid):
                 if thread not in answers:
                     unasked.append((who, procfs.status(thread)))

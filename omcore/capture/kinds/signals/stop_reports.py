@@ -93,8 +93,7 @@ class StopReports(StateKind):
     def save(self, tree: ProcessTree) -> None:
         """Save the wait() reports; a dump does not change the report of a stopped child."""
         stopped = [
-            StoppedChild(task.pid, _report(task, tree.frozen), int(self._told[task.pid]))
-            for task in procfs.stats(self._told)
+            StoppedChild(task.pid, _report(task), int(self._told[task.pid])) for task in procfs.stats(self._told)
         ]
         saved = SavedReports(
             stopped=stopped,
@@ -150,8 +149,8 @@ class UserStops(StateKind):
         self.pids = pod_processes.stopped_by_user(tree.tasks)
 
     def prepare_images(self, tree: ProcessTree) -> None:
-        """Make stops by SIGTTIN or SIGTTOU, which CRIU refuses, look like SIGSTOP; not possible in a frozen cgroup."""
-        make_plain([] if tree.frozen else self.pids)
+        """Make stops by SIGTTIN or SIGTTOU, which CRIU refuses, look like SIGSTOP."""
+        make_plain(self.pids)
 
     def save(self, tree: ProcessTree) -> None:
         """Add the PIDs of the processes that the user had stopped to relay.img."""
@@ -171,12 +170,10 @@ def as_saved(images: int, found: list[pod_processes.Task]) -> list[pod_processes
     return found
 
 
-def _report(child: procfs.Stat, frozen: bool) -> int:
+def _report(child: procfs.Stat) -> int:
     """Return the signal that a stopped child's parent has yet to collect, or 0; raises OSError or ValueError."""
     if kernel.VERSION >= _SHOWN_SINCE:
         return child.field(_EXIT_CODE)
-    if frozen:
-        raise ValueError("before Linux 5.17 a job with a stopped child cannot move lazily")
     return calls_inside.pending_report(child, os.WSTOPPED)[1]
 
 

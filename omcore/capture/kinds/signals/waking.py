@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.signals.stop_reports import PendingStop, StopReports
-from omcore.capture.pod_processes import SIGCHLD, SIGCONT, SIGSTOP
+from omcore.capture.pod_processes import SIGCHLD, SIGCONT
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.common import faults
@@ -38,19 +38,16 @@ def go_on(
     waits: Waits,
     reports: StopReports,
     half: str = "",
-    frozen: bool = False,
     tracer: Callable[[int, list[int]], None] | None = None,
 ) -> None:
     """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
 
     `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
-    last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
-    `tracer` gets each process with its held threads, and lets it run.
+    last process runs.  `tracer` gets each process with its held threads, and lets it run.
     """
-    never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
-    standing = set(stops.forget(stopped, asleep, waits, frozen, reports.news))
+    standing = set(stops.forget(stopped, asleep, waits, reports.news))
     pids = [task.pid for task in pod_processes.leaves_first(pod_processes.tasks())]
-    if frozen or (len(pids) == 1 and not tracer and not _needs_hold(pids[0])):  # keeps the usual freeze short
+    if len(pids) == 1 and not tracer and not _needs_hold(pids[0]):  # keeps the usual freeze short
         standing.clear()
     held = {pid: threads for pid in pids if pid in standing and (threads := _hold(pid))}
     told = [pid for pid in held if pod_processes.pending(pid, SIGCHLD)]
@@ -65,7 +62,7 @@ def go_on(
     for pid in pids:
         if pid == pids[-1]:
             faults.point(half)
-        if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
+        if pid not in asleep and (pid in owed or pid not in held):
             _continue(pid)
         send_again([row for row in reports.pending if row.pid == pid])
         (tracer or release_process)(pid, held.get(pid, []))
@@ -96,11 +93,6 @@ def send_again(pending: list[PendingStop]) -> None:
             os.kill(stop.pid, stop.signal)
         except ProcessLookupError:
             continue
-
-
-def _stops(pid: int) -> bool:
-    """Return whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
-    return pod_processes.pending(pid, SIGSTOP) or any(procfs.state(one) in "Tt" for one in procfs.threads(pid))
 
 
 def _continue(pid: int) -> None:

@@ -16,20 +16,14 @@ import msgspec
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core, IntervalTimer, PosixTimer, ProcessTimers
-from omcore.capture.kind import BadMoment
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 
 _SIGALRM, _SIGVTALRM, _SIGPROF = _SIGNALS = 14, 26, 27  # of the interval timers
-_FIRST_QUEUED = 32  # real-time signals of one number queue up, so a saved one does not stand for a later one
 ALARM = 2**32
 """Our name for the timer of alarm() and ITIMER_REAL.  That of a POSIX timer is its ID."""
 _INFO, _BY_TIMER = struct.Struct("i4xi4xi"), -2  # signal, code and timer of a siginfo; SI_TIMER
-
-
-class JustRanOut(BadMoment):
-    """A timer may have expired during the dump, and a process in a frozen cgroup cannot be inspected."""
 
 
 class SavedAlarm(msgspec.Struct, frozen=True):
@@ -66,7 +60,7 @@ def disarm(images: int, pid: int, names: set[int]) -> None:
             timer.every_s = timer.every_fraction = timer.left_s = timer.left_fraction = 0
 
 
-def keep(images: int, pids: Iterable[int], frozen: bool) -> None:
+def keep(images: int, pids: Iterable[int]) -> None:
     """Rearm, in the images, the timers whose signal the dump missed; raises OSError or ValueError."""
     for pid in pids:
         has_posix = bool(procfs.read(pid, "timers"))
@@ -76,14 +70,14 @@ def keep(images: int, pids: Iterable[int], frozen: bool) -> None:
         pending = {bit + 1 for mask in masks for bit in range(mask.bit_length()) if mask >> bit & 1}
         if pending if has_posix else pending.intersection(_SIGNALS):
             with image_entries.editing(images, Core, pid) as (core,):
-                _Process(images, pid, threads, pending, frozen).rearm_missed(core.process.timers)
+                _Process(images, pid, threads, pending).rearm_missed(core.process.timers)
 
 
 class _Process:
     """One process that has a signal pending which a timer may have sent."""
 
-    def __init__(self, images: int, pid: int, threads: list[int], pending: set[int], frozen: bool) -> None:
-        self._pid, self._threads, self._frozen = pid, threads, frozen
+    def __init__(self, images: int, pid: int, threads: list[int], pending: set[int]) -> None:
+        self._pid, self._threads = pid, threads
         self._pending = pending
         self._saved = [info for thread in threads for info in stops.saved_infos(images, thread)]
         self._unsaved = pending - {_INFO.unpack_from(info)[0] for info in self._saved}
@@ -101,10 +95,6 @@ class _Process:
     def _was_lost(self, timer: PosixTimer) -> bool:
         """Return whether the dump missed a POSIX timer's signal.  Timers can share a signal, so check the sender."""
         if timer.signal not in self._pending or timer.id in senders(self._saved):
-            return False
-        if self._frozen:
-            if timer.signal in self._unsaved or timer.signal >= _FIRST_QUEUED:
-                raise JustRanOut("one of its timers has just expired")
             return False
         if self._fired is None:
             self._fired = senders(self._waiting())

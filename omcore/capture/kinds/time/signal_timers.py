@@ -8,8 +8,7 @@ A timer whose signal was pending is set to the past moment of that signal: it fi
 overruns.  Linux tells that moment only to whoever takes the signal.  The original therefore takes all signals of that
 number, and gets them back in the same order and in the same way as the copy.
 
-Timers of CPU time, and those of a process in a frozen cgroup, which cannot make calls, are left to CRIU and
-`alarms.py`.
+Timers of CPU time are left to CRIU and `alarms.py`.
 """
 
 from __future__ import annotations
@@ -150,7 +149,7 @@ class SignalTimers(StateKind):
         found: list[Timer | Signal] = []
         taken: list[tuple[int, int]] = []
         dated: list[tuple[int, int]] = []
-        for pid in () if tree.frozen else tree.living:
+        for pid in tree.living:
             saved = [one for one in alarms.saved_timers(tree.images, pid) if _carried(one)]
             if any(one.left or one.every for one in saved):
                 reader = self._reader = _Reader(tree.images, pid, tree.clock, saved)

@@ -108,10 +108,10 @@ def test_code_below_the_program_is_hidden_from_criu_in_the_job_alone(child, memf
 
 
 def test_code_that_was_mapped_too_late_to_be_hidden_fails_the_dump(child, memfd, images):
-    assert first_code.save(images.fd, {}, {child.pid: procfs.smaps(child.pid)}, frozen=False) == ""
+    assert first_code.save(images.fd, {}, {child.pid: procfs.smaps(child.pid)}) == ""
     map_file(child, memfd, code=True)
     with pytest.raises(stand_ins.Unanswered, match="writing into its mapping of /memfd:data"):
-        CarriedMemory(rootless=False).save(images.fd, {}, {child.pid: procfs.smaps(child.stop().pid)}, frozen=False)
+        CarriedMemory(rootless=False).save(images.fd, {}, {child.pid: procfs.smaps(child.stop().pid)})
 
 
 def test_a_process_with_a_seccomp_filter_is_noticed(children):

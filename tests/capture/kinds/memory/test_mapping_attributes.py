@@ -33,16 +33,16 @@ def test_a_file_is_opened_for_writing_if_its_shared_mapping_may_write(images, ri
     assert images.get("mm-2.img") == encoded({14: {START: 0x10000, ACCESS: access}})
 
 
-def saved(images, pid, mappings, frozen):
+def saved(images, pid, mappings):
     images.put(f"core-{pid}.img", {1: 1})
-    return attributes.save(images.fd, pid, mappings, frozen, set())
+    return attributes.save(images.fd, pid, mappings, set())
 
 
 @pytest.mark.parametrize(
     ("flags", "future"), [(["rd"], None), (["lo", "rd"], None), (["lo", "lo"], FUTURE), (["lo lf"], FUTURE | ON_FAULT)]
 )
-def test_a_frozen_process_locks_its_future_memory_if_all_its_present_is_locked(images, flags, future):
-    found = saved(images, os.getpid(), [mapping(flags=words) for words in flags], frozen=True)
+def test_a_process_that_cannot_be_asked_locks_its_future_memory_if_all_its_present_is_locked(images, flags, future):
+    found = saved(images, os.getpid(), [mapping(flags=words) for words in flags])
     assert (found and found.process) == ((attributes.ProcessRules(0, 0, future),) if future else None)
 
 
@@ -53,7 +53,7 @@ def test_a_stopped_process_is_asked_whether_it_locks_its_future_memory(images, c
         agent.call("mlock2", procfs.maps(pid)[0].start, PAGE, 0)
         if future:
             agent.call("mlockall", future)
-    found = saved(images, pid, procfs.smaps(pid), frozen=False)
+    found = saved(images, pid, procfs.smaps(pid))
     assert (found and found.process) == ((attributes.ProcessRules(0, 0, future),) if future else None)
 
 
@@ -131,16 +131,13 @@ def test_a_page_that_its_process_cannot_read_is_carried(sealed, images):
     assert images.get(f"mm-{child.pid}.img") == encoded({14: {START: page, STATUS: 1}})
 
 
-def test_such_a_page_needs_crius_calls_trapped_and_refuses_a_frozen_dump(sealed, images, children):
-    child, page = sealed
+def test_such_a_page_needs_crius_calls_trapped(sealed, children):
+    child, _ = sealed
     if pod_processes.filters_calls(child.pid):
         pytest.skip("the tests run under a seccomp filter")
     plain, memory = children.holding(), CarriedMemory(rootless=False)
     assert memory.lookups(plain.pid, plain.tasks, thorough=False) is None
-    memory.lookups(child.pid, child.tasks, thorough=False).__self__.disguised[child.pid] = {page}
-    images.put(f"mm-{child.pid}.img", {14: {START: page, STATUS: 4}})
-    with pytest.raises(ValueError, match="cannot read itself"):
-        memory.save(images.fd, {}, {child.pid: procfs.smaps(child.pid)}, frozen=True)
+    assert memory.lookups(child.pid, child.tasks, thorough=False) is not None
 
 
 @pytest.mark.parametrize(("stored", "known", "why"), [(PAGE, False, "not the job's"), (10, True, "too short")])

@@ -3,6 +3,7 @@
 import mmap
 import os
 import stat
+from types import SimpleNamespace
 
 import pytest
 
@@ -101,11 +102,11 @@ def memory(rights, offset_pages=0):
 
 def test_criu_needs_help_with_memory_unless_all_of_it_is_shared(images, children):
     pid = children.holding().pid
-    stand_ins.fill(images.fd, {pid: [memory("rw-s")]}, None, frozen=False)
+    stand_ins.fill(images.fd, {pid: [memory("rw-s")]}, None)
     assert images.names() == []
     for one in (memory("rw-p"), memory("rw-s", offset_pages=1)):
         with pytest.raises(stand_ins.Unanswered, match="could not be shown"):
-            stand_ins.fill(images.fd, {pid: [one]}, None, frozen=False)
+            stand_ins.fill(images.fd, {pid: [one]}, None)
 
 
 @pytest.fixture
@@ -113,7 +114,7 @@ def memfd(keep):
     return keep(os.memfd_create("data"))
 
 
-def read(pid, memfd, write=None, frozen=True):
+def read(pid, memfd, write=None, can_call=False):
     """Return the size of a mapped memfd and its pages that are not empty."""
     pages = {}
     (file,) = (one for one in nameless.find({pid: procfs.smaps(pid)}).values() if one.inode == os.fstat(memfd).st_ino)
@@ -122,8 +123,8 @@ def read(pid, memfd, write=None, frozen=True):
         pages.update({(at + part) // PAGE: data[part : part + PAGE].strip(b"\0") for part in range(0, len(data), PAGE)})
 
     reading = contents.PageReader(in_memory=True, write=write or collect)
-    with Helpers(frozen) as helpers:
-        reading.read(file, helpers)
+    with Helpers() as helpers:
+        reading.read(file, helpers if can_call else SimpleNamespace(agent=lambda pid: None))
     return reading.size, {page: data for page, data in pages.items() if data}
 
 
@@ -132,7 +133,7 @@ def test_a_file_is_read_beyond_its_mapping_with_the_help_of_its_process(children
     os.pwrite(memfd, b"last", 9 * PAGE)
     pid = children.python(f"libc.mmap(0, {PAGE}, 3, 1, {memfd}, 0)", [memfd]).stop().pid
     assert read(pid, memfd) == (PAGE, {0: b"first"})
-    assert read(pid, memfd, frozen=False) == (10 * PAGE, {0: b"first", 9: b"last"})
+    assert read(pid, memfd, can_call=True) == (10 * PAGE, {0: b"first", 9: b"last"})
 
 
 def test_a_mapping_beyond_the_end_of_its_file_does_not_make_it_longer(children, memfd):
@@ -160,7 +161,7 @@ def test_the_memory_of_a_device_is_not_read():
     one = mapping(rights="rw-s", path="/dev/card (deleted)", flags="rd wr io", inode=7)
     (file,) = nameless.find({os.getpid(): [one]}).values()
     with pytest.raises(ValueError, match="memory of a device"):
-        contents.PageReader(in_memory=False, write=None).read(file, Helpers(frozen=True))
+        contents.PageReader(in_memory=False, write=None).read(file, Helpers())
 
 
 @pytest.mark.parametrize(

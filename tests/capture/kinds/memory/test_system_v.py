@@ -36,7 +36,7 @@ def test_all_of_a_segment_is_read_however_little_is_mapped(segment):
     (file,) = nameless.find({os.getpid(): [mapping(path="/SYSV00000000 (deleted)", inode=segment)]}).values()
     written = {}
     reading = contents.PageReader(in_memory=True, write=written.__setitem__)
-    reading.read(file, Helpers(frozen=True))
+    reading.read(file, Helpers())
     assert (reading.size, written[max(written)][-PAGE:]) == (2 * PAGE, b"data".ljust(PAGE, b"\0"))
 
 

@@ -23,12 +23,12 @@ def corrected(children, images, monkeypatch):
     """Returns the image of a zombie whose status only its parent knows."""
     monkeypatch.setattr(exit_statuses, "is_hidden", lambda pid: True)
 
-    def correct(status, frozen=False):
+    def correct(status):
         parent = children.python(f"pid = os.fork() or os._exit({status}); os.waitid(0, 0, os.WEXITED | os.WNOWAIT)")
         pid = parent.ask("pid")
         images.put(f"core-{pid}.img", {3: {1: 2, 2: 0}})
         tasks = procfs.stats([parent.stop().pid, pid])
-        exit_statuses.correct(ProcessTree(parent.pid, rootless=True, frozen=frozen, tasks=tasks, images=images.fd))
+        exit_statuses.correct(ProcessTree(parent.pid, rootless=True, tasks=tasks, images=images.fd))
         return images.get(f"core-{pid}.img")
 
     return correct
@@ -38,10 +38,9 @@ def test_a_hidden_status_is_asked_of_the_parent(corrected):
     assert corrected(7) == encoded({3: {1: 2, 2: 7 << 8}})
 
 
-@pytest.mark.parametrize(("status", "frozen", "why"), [(7, True, "Linux hides"), (200, False, "exit status 200")])
-def test_a_hidden_status_that_cannot_be_kept_is_refused(corrected, status, frozen, why):
-    with pytest.raises(ValueError, match=why):
-        corrected(status, frozen)
+def test_a_hidden_status_that_cannot_be_kept_is_refused(corrected):
+    with pytest.raises(ValueError, match="exit status 200"):
+        corrected(200)
 
 
 def test_the_pods_label_goes_and_a_programs_own_stays(images):

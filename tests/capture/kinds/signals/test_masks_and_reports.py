@@ -51,8 +51,8 @@ class Family:
         self.pid = self.parent.ask("pid")
         self.parent.stop()
 
-    def save(self, frozen=False):
-        kind, job = StopReports(), tree(self.parent, self, frozen=frozen, saved={})
+    def save(self):
+        kind, job = StopReports(), tree(self.parent, self, saved={})
         kind.collect_again(job)
         kind.save(job)
         return [number for _, number, _ in job.saved["reports"]["stopped"]]
@@ -87,13 +87,11 @@ def test_a_restore_fails_if_the_parent_does_not_stop(children, monkeypatch):
 
 
 @pytest.mark.skipif(kernel.VERSION < (5, 17), reason="/proc does not show the report")
-def test_the_report_of_a_frozen_job_is_read_from_proc(children):
-    assert Family(children).save(frozen=True) == [signal.SIGSTOP]
+def test_the_report_is_read_from_proc(children):
+    assert Family(children).save() == [signal.SIGSTOP]
 
 
-def test_under_an_old_kernel_the_parent_must_be_able_to_answer(children, monkeypatch):
+def test_under_an_old_kernel_the_parent_is_asked(children, monkeypatch):
     monkeypatch.setattr(kernel, "VERSION", (5, 10))
     family = Family(children)
     assert family.save() == [signal.SIGSTOP]
-    with pytest.raises(ValueError, match="cannot move lazily"):
-        family.save(frozen=True)

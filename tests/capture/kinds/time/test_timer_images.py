@@ -46,9 +46,9 @@ def expired(children, number):
     return child.stop().pid
 
 
-def kept(images, pid, before, frozen=False):
+def kept(images, pid, before):
     images.put(f"core-{pid}.img", before)
-    alarms.keep(images.fd, [pid], frozen)
+    alarms.keep(images.fd, [pid])
     return images.get(f"core-{pid}.img")
 
 
@@ -70,17 +70,6 @@ def test_of_two_timers_with_one_signal_only_the_sender_is_rearmed(images, childr
     assert kept(images, pid, core(posix(0), posix(1))) == encoded(core(posix(0, left_ns=1), posix(1)))
     saved = core(posix(0), pending=[siginfo(signal.SIGUSR1, BY_TIMER, timer=0)])
     assert kept(images, pid, saved) == encoded(saved)
-
-
-@pytest.mark.parametrize(("number", "pending"), [(signal.SIGUSR1, []), (QUEUED, [siginfo(QUEUED)])])
-def test_a_frozen_process_whose_timer_may_have_been_missed_is_refused(images, children, number, pending):
-    with pytest.raises(alarms.JustRanOut):
-        kept(images, expired(children, number), core(posix(number=number), pending=pending), frozen=True)
-
-
-def test_a_saved_signal_stands_for_a_later_one_of_a_frozen_process(images, children):
-    saved = core(posix(), pending=[siginfo(signal.SIGUSR1)])
-    assert kept(images, expired(children, signal.SIGUSR1), saved, frozen=True) == encoded(saved)
 
 
 def restored(images, **carried):

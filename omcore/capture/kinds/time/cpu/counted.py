@@ -23,11 +23,11 @@ ReadStat = Callable[[int], procfs.Stat]
 """Returns the kernel's own stat of a process, in which a pod may show other times."""
 
 
-def of_tree(tasks: list[pod_processes.Task], can_call: bool, stat: ReadStat) -> dict[int, Rows]:
-    """Return the counts of each living process; raises OSError.  `can_call`: no cgroup holds the processes."""
+def of_tree(tasks: list[pod_processes.Task], stat: ReadStat) -> dict[int, Rows]:
+    """Return the counts of each living process; raises OSError."""
     found: dict[int, Rows] = {task.pid: {} for task in tasks}
     for task in pod_processes.leaves_first(tasks):
-        own, reaped = _of_process(task, can_call, stat)
+        own, reaped = _of_process(task, stat)
         rows = found[task.pid]
         whole = Times()
         for times in (own, reaped, *rows.values()):
@@ -40,9 +40,9 @@ def of_tree(tasks: list[pod_processes.Task], can_call: bool, stat: ReadStat) -> 
     return {task.pid: found[task.pid] for task in tasks if not task.ended}
 
 
-def _of_process(task: pod_processes.Task, can_call: bool, stat: ReadStat) -> tuple[Times, Times]:
+def _of_process(task: pod_processes.Task, stat: ReadStat) -> tuple[Times, Times]:
     """Return the times of a process and of its reaped children.  Only the process itself is told them exactly."""
-    if can_call and not task.ended and not pod_processes.filters_calls(task.pid):
+    if not task.ended and not pod_processes.filters_calls(task.pid):
         try:
             own, reaped = _asked(task.pid)
         except SeizeError:

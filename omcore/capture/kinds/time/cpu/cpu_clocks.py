@@ -31,7 +31,7 @@ class CpuClocks(StateKind):
 
     def save(self, tree: ProcessTree) -> None:
         """Add what each process has used on all nodes to relay.img."""
-        found = counted.of_tree(tree.tasks, can_call=not tree.frozen, stat=self._stat) if _IS_X86 else {}
+        found = counted.of_tree(tree.tasks, self._stat) if _IS_X86 else {}
         totals = ((pid, earlier_times.totals(rows, in_process.ClockTable(pid).rows)) for pid, rows in found.items())
         earlier_times.ENTRY.write(tree.saved, [row for pid, total in totals for row in earlier_times.save(pid, total)])
 
@@ -48,7 +48,7 @@ class CpuClocks(StateKind):
         known: patch.Symbols = {}
         saved = [task for task in found if task.pid in self._totals and _IS_X86]
         places = {task.pid: in_process.patched(task, known, self._former, self._check) for task in saved}
-        for pid, rows in counted.of_tree(found, can_call=True, stat=self._stat).items() if places else ():
+        for pid, rows in counted.of_tree(found, self._stat).items() if places else ():
             self._tables[pid] = earlier_times.following(self._totals.get(pid, {}), rows)
             if place := places.get(pid):
                 in_process.replace(pid, place, self._tables[pid])

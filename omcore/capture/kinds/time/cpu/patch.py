@@ -41,7 +41,7 @@ class Unknown(Exception):
 
 
 def read(pid: int, address: int, size: int) -> bytes:
-    """Read a process's memory, also if a lazy move has yet to send it; b"" if that fails."""
+    """Read a process's memory; b"" if that fails."""
     data = ctypes.create_string_buffer(size)
     return data.raw if syscalls.transfer_memory("process_vm_readv", pid, address, data) else b""
 
