@@ -124,7 +124,7 @@ bench-caches: venv apt criu
 
 # What work on home's files costs over a slow link: PARTS="import compile create read write" DELAYS="0.3 20" OPTIONS=--alone
 bench-files: venv apt criu
-	@bash tools/setup/apt.sh sshfs sftp-server=openssh-sftp-server gcc $(addprefix python3-,numpy scipy pandas)
+	@bash tools/setup/apt.sh gcc $(addprefix python3-,numpy scipy pandas)
 	@$(BIN)/python -m tools.bench files $(PARTS) $(if $(DELAYS),--delays $(DELAYS)) $(OPTIONS)
 
 # Simulate the gossip at full size, beside published figures; serf where it is installed

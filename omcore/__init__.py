@@ -11,7 +11,7 @@ try:
 except ImportError:  # a source tree that was never built
     _BUILD = "unknown"
 
-__version__ = "0.3.0"
+__version__ = "0.4.0.dev"
 FULL_VERSION = f"{__version__}+{_BUILD}"
 """What engines and front ends tell each other: it differs between two builds whose code differs."""
 

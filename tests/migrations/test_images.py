@@ -18,7 +18,7 @@ from omcore.capture.temp_files.file_state import UNKNOWN, checksum
 from omcore.checkpoints.recovery import archive, store
 from omcore.migrations import relay
 from omcore.protocol import frames
-from tests.released.unpack import LATEST, RELEASES, SECOND, THIRD
+from tests.released.unpack import FIFTH, LATEST, RELEASES, SECOND, THIRD
 
 WITH_CHECKPOINTS = RELEASES[1:]
 
@@ -77,7 +77,7 @@ def test_the_facts_of_a_checkpoint_are_those_of_a_job_that_was_saved_in_its_pod(
 
 @pytest.mark.parametrize(
     ("images", "unknown"),
-    [(SECOND, ["robust_lists", "widest"]), (THIRD, ["widest"]), (LATEST, [])],
+    [(SECOND, ["robust_lists", "widest"]), (THIRD, ["widest"]), (FIFTH, []), (LATEST, [])],
     indirect=["images"],
 )
 def test_what_a_release_did_not_record_is_unknown_and_not_empty(images, unknown):
@@ -122,11 +122,15 @@ def test_a_damaged_entry_is_refused(damaged):
         relay.upgrade(damaged)
 
 
-@of(*WITH_CHECKPOINTS)
-def test_the_temporary_files_of_a_checkpoint_are_listed(images):
+@pytest.mark.parametrize(
+    ("images", "locks"),
+    [(release, [] if release == LATEST else ["/run/lock"]) for release in WITH_CHECKPOINTS],
+    indirect=["images"],
+)
+def test_the_temporary_files_of_a_checkpoint_are_listed(images, locks):
     with open(image.FILE, "rb", opener=lambda name, flags: os.open(name, flags, dir_fd=images)) as file:
         entries, history, earlier = image.read_with_earlier(file.fileno())
-    assert ([entry.path for entry in entries], history, earlier) == (["/run/lock", "/run/user", "/run/user/0"], {}, {})
+    assert ([entry.path for entry in entries], history, earlier) == ([*locks, "/run/user", "/run/user/0"], {}, {})
 
 
 @pytest.mark.parametrize("used", [False, True])

@@ -20,7 +20,7 @@ from omcore.runtime.known_nodes import KNOWN_FILE, load_known
 from omcore.scheduling.queue import store
 from omcore.types import SAVED_STATUS, replace
 from omview.saved_layouts import SavedLayouts
-from tests.released.unpack import FIRST, LATEST, RELEASES, THIRD
+from tests.released.unpack import FIFTH, FIRST, FOURTH, RELEASES, THIRD
 
 FILES_LOST = "its files in /tmp are lost"
 
@@ -60,18 +60,18 @@ def test_the_text_of_an_old_end_gives_its_cause(state_of, status, text, meant):
 
 
 def test_the_text_of_an_end_with_a_cause_means_nothing(state_of):
-    end = end_in(journal_with(state_of(LATEST), status=SAVED_STATUS, text=f"suspended by the user; {FILES_LOST}"))
+    end = end_in(journal_with(state_of(FIFTH), status=SAVED_STATUS, text=f"suspended by the user; {FILES_LOST}"))
     assert (end.cause, end.suspended, end.of_files) == ("", "", False)
 
 
 def test_an_old_job_that_exited_with_0_at_a_shutdown_stays_done(state_of):
-    ends = [end_in(journal_with(state_of(LATEST), status=status, cause="shutdown")) for status in (0, 3)]
+    ends = [end_in(journal_with(state_of(FIFTH), status=status, cause="shutdown")) for status in (0, 3)]
     assert [outcome_of(EndRecord(end=end)).kind for end in ends] == ["done", "interrupted"]
 
 
 @pytest.mark.parametrize(("status", "after_s", "kind"), [(0, 1, "done"), (3, 1, "cancelled"), (3, 999, "failed")])
 def test_an_old_job_that_was_killed_keeps_its_outcome(state_of, status, after_s, kind):
-    homes = HomeStore(state_of(LATEST))
+    homes = HomeStore(state_of(FIFTH))
     job, end = next(
         (one.id, end) for one in homes.load() if (end := homes.journal(one.id).end) and end.status == status
     )
@@ -112,7 +112,7 @@ def test_the_app_keeps_its_saved_view_and_theme(state_of, release):
     assert "job" in memory.views["my jobs"].state.values()
 
 
-@pytest.fixture(params=RELEASES[2:])
+@pytest.fixture(params=(THIRD, FOURTH, FIFTH))  # those with lists, whose notes had no subject
 def queue(request, state_of):
     """The queue of a release, in which the second task of its list has lost its files."""
     state = state_of(request.param)

@@ -4,6 +4,8 @@
 # Nothing outside the lab and one temporary directory is touched. All data is invented; the keys are of nodes that
 # ended with the lab. state_check.py starts an engine on a copy of what comes out.
 set -eu
+# A queued list stores its whole environment, so leave the caller's behind.
+[ -n "${CLEAN:-}" ] || exec env -i CLEAN=1 HOME=/ LANG=C.UTF-8 TERM=xterm CRIU_FROM="${CRIU_FROM:-}" PATH="$(dirname "$(command -v omview)"):/usr/bin:/bin:/usr/sbin" bash "$0" "$@"
 out=$(realpath -m "$1")
 work=$(mktemp -d)
 lab=made$$

@@ -1,7 +1,6 @@
 """Lists the numbers and fields of all messages, between nodes and with front ends.
 
-`python -m tests.released.messages` prints the list for a release.  In that of 3f277366, some fields lack the
-value None, which its types allow and its engines never send.
+`python -m tests.released.messages` prints the list for a release.
 """
 
 from msgspec import inspect, structs

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.released.install import NODES, install, wait_until_updated
-from tests.released.unpack import LATEST, RELEASES, SECOND
+from tests.released.unpack import FIFTH, LATEST, RELEASES, SECOND
 from tests.support.lab.cluster import OMVIEW, SECONDS
 from tests.support.tiers import long_except
 
@@ -67,7 +67,7 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
         assert mixed.omview(each, "serve", "--daemon").returncode == 0
     wait_until_updated(mixed)
     mixed.until("sim", state="lost")
-    listed, has_log = json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0], commit == LATEST
+    listed, has_log = json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0], commit in (FIFTH, LATEST)
     assert "node1" in listed["goes_on"] if has_log else "it has no undo log" in listed["why_not"], listed
 
     (work / "input").write_text("news")

@@ -36,12 +36,6 @@ def test_commands_settings_keys_and_the_client_are_all_there() -> None:
 def test_messages_have_gained_and_lost_only_optional_fields() -> None:
     """They pass between releases during an update."""
     released, today = set((HERE / f"messages-{LATEST}.txt").read_text("utf-8").splitlines()), messages.lines()
-    # These name a file policy only in new work, which does not pass between releases.
-    new_work = ("CheckNeeds", "MoveChoice", "RunSpec", "front end Adopt", "front end Migrate", "front end MovePart")
-    policies = tuple(f"{record}.files:" for record in new_work)
-    today = {line.replace("'auto' | ", "") if line.startswith(policies) else line for line in today}
-    # Only a job of today's release sends more, and only a home of today's release starts one.
-    today = {line.replace("=131072", "=32768") if line.startswith("TaskDone.") else line for line in today}
     retired = {line for line in released if line.partition(":")[0] in RETIRED and line.endswith("optional")}
     assert sorted(released - today) == sorted(retired)
     records = {line.partition(".")[0] for line in released}

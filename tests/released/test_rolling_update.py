@@ -70,7 +70,7 @@ def begin_work(site):
 
 
 @pytest.mark.long
-def test_a_job_keeps_its_own_run_lock_and_a_new_one_has_its_home_s_with_its_owner_s_rights(site):
+def test_an_old_job_has_its_home_s_run_lock_with_its_owner_s_rights(site):
     for node in NODES:
         site.lab.type("root", f"mkdir -m 1777 /run/lock; install -m 600 /dev/null /run/lock/root; {OPEN_FUSE}", node)
     holder = shlex.join(("sh", "-c", f"exec 9>/run/lock/x; flock 9; exec {PROGRAM}"))
@@ -80,10 +80,6 @@ def test_a_job_keeps_its_own_run_lock_and_a_new_one_has_its_home_s_with_its_owne
         site.restart(node)
     wait_for(lambda: site.needing_an_update() == [], 120)
     site.move("old", "node2")
-    site.move("old", "home")
-    assert site.lab.type("ana", "ls /run/lock") == "root\n"
-    site.run("new", holder)
-    site.move("new", "node2")
     site.lab.type("ana", "flock -n /run/lock/x true", fails=True)
     for node in NODES:
         assert "Permission denied" in site.omview(f"run --on {node} -- cat /run/lock/root", fails=True)

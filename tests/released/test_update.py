@@ -57,7 +57,7 @@ def lab(shared, commit):
 
 @pytest.fixture(scope="module")
 def updated(lab, commit):
-    """A lab that was updated with a saved file, a suspended job and an ended list; from 0.2.0 on a running list too."""
+    """An updated lab, with a saved file, a suspended job, an ended list and, of the last release, a running one."""
     released = install(lab, commit)
 
     def old(*words, node="node1"):
@@ -117,7 +117,7 @@ def test_an_ended_list_keeps_its_results_and_can_be_retried(updated):
 
 def test_a_list_continues_and_runs_each_task_once(updated, commit):
     if commit != LATEST:
-        pytest.skip("running jobs outlive an update only from 0.2.0 on")
+        pytest.skip("running jobs outlive only an update from the last release")
     assert tasks(updated, "sweep") == [("failed", 4), *[("running", None)] * 2, *[("waiting", None)] * 2]
     (updated.shared / "list.go").touch()
     updated.omview("node1", "wait", "sweep")

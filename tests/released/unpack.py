@@ -9,7 +9,9 @@ from pathlib import Path
 from tests.support.python_builds import WITH_CALLS
 
 ROOT = Path(__file__).parents[2]
-RELEASES = FIRST, SECOND, THIRD, FOURTH, LATEST = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7", "3f277366"
+RELEASES = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7", "3f277366", "a43e4325"
+FIRST, SECOND, THIRD, FOURTH, FIFTH, LATEST = RELEASES
+LATEST_VERSION = "0.3.0"
 
 
 def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
@@ -31,7 +33,7 @@ def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
             file.write(WITH_CALLS)
     if commit in (SECOND, THIRD, FOURTH):
         (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
-    if commit == LATEST:
+    if commit in (FIFTH, LATEST):
         (packages / "omcore/_version.py").write_text(f'BUILD = "{commit}"')
     if commit == "HEAD":
         (packages / "omcore/_version.py").write_text('BUILD = "next"')

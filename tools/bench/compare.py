@@ -21,16 +21,7 @@ from tools.bench.lab import PYTHON, ROOT, compile_all, exit_on_sigterm
 WORSE, BROKE_OFF = 1, 2  # exit statuses
 Measure = Callable[[], tuple[Run, int]]
 """Measures a part once; returns its figures and its exit status."""
-_NAMES_IN_RELEASE = {
-    "GossipScenario": "Plan",
-    "LivenessReport": "Record",
-    "NodeSpec": "Machine",
-    "ProbeKind": "Kind",
-    "ProcessorKind": "Kind",
-    "SimulatedJob": "Job",
-    "guest_limits": "limits",
-    "past_processors": "history",
-}
+_NAMES_IN_RELEASE: dict[str, str] = {}
 """What the last release calls the classes and modules that benchmarks import.  A new release empties this."""
 
 

@@ -31,7 +31,7 @@ SHELL = 'while read -r line; do eval "$line" </dev/null; echo $?; done'
 FIRST, AGAIN, NEW_MOUNT = "first", "again", "new mount"
 MANY_FILES = 8000  # more than home lends at once
 SETTLE_S = 61.0  # a file that has changed in the last minute is not cached
-CALM_S = 2.1  # longer than sshfs trusts its caches
+CALM_S = 2.1  # for which the idle lab's CPU time is measured
 TODAY_ONLY: set[str] = set()
 
 
