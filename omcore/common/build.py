@@ -32,7 +32,7 @@ def check_files() -> None:
 
 
 def has_other_engine() -> bool:
-    """Return whether the engine that has started this helper is of another build.  One of 0.2.0 names none."""
+    """Return whether the engine that has started this helper is of another build."""
     return sys._xoptions.get("omview") != omcore.FULL_VERSION
 
 

@@ -1,8 +1,7 @@
 """relay.img, in checkpoints (from 9fb4ecb on), and in saved files and suspended jobs (from e597673c on).
 
 9fb4ecb wrote versions 1 to 3, e597673c up to 7, and 1b011be7 and 0.2.0 up to 8.  Each wrote the lowest version that
-could hold the job, so the entries tell an image's age, and its version does not.  A job that 0.2.0 has started still
-writes that way when it moves.
+could hold the job, so the entries tell an image's age, and its version does not.
 """
 
 from __future__ import annotations

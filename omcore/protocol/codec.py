@@ -20,8 +20,7 @@ from omcore.errors import LocalProtocolError, RemoteProtocolError
 PROTO = 2
 """Version of everything between nodes, and between engine and front ends.  It is part of a release.
 
-New messages and new fields need no new version.  Never raise it by more than one from a release to the next: 0.2.0
-would take such a node for lost.
+New messages and new fields need no new version.
 """
 
 MAX_PEER_BYTES = 256 * 1024

@@ -1,6 +1,6 @@
 """The calls that an engine makes to a pod's shim, and the phases of a pod.
 
-A running job keeps its shim through an update, so calls only gain fields, beginning with those of 0.2.0.
+A running job keeps its shim through an update, so each call must stay readable for that of the last release.
 A new field must be confirmed: see `safeguards.py`.  The answers are in `answers.py`.
 """
 
@@ -218,7 +218,7 @@ class CriuCall(ImagesCall):
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """Selects the temporary files that move with a job.  A running shim of 0.2.0 accepts no further field."""
+    """Selects the temporary files that move with a job.  Running shims read `older` from the call itself."""
 
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home

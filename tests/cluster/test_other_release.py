@@ -47,7 +47,7 @@ async def test_both_nodes_show_which_of_them_needs_the_update(ash, birch, versio
 
 
 async def test_new_work_is_refused_also_where_it_arrives(ash, birch):
-    """As from 0.2.0, which does not check before it asks."""
+    """As from a node that has not yet heard of the update."""
     await pair(ash, birch)
     await becomes(birch, ash, OLD)
     with pytest.raises(Refused, match=OLD_TEXT) as refusal:

@@ -21,7 +21,12 @@ HERE = Path(__file__).parent
 STATES = sorted(path.name for path in HERE.glob("state-*.tar.xz"))
 PROMISED = set((HERE / f"surface-{LATEST}.txt").read_text("utf-8").splitlines())
 PRINTED = {line for line in PROMISED if line.startswith("printed ")}
-RETIRED = ("CheckNeeds.lazy", "Examine.lazy")
+RETIRED = (
+    *("AskMachine.shares", "BeginPart.workers", "CheckNeeds.lazy", "DeputyStates.wakes", "Examine.lazy"),
+    *("ExaminePart.workers", "Launched.descriptors", "MachineTold.shared", "NeedsChecked.home_net"),
+    *("NeedsChecked.workers", "NodeInfo.knows", "TakeCheckpoint.changes"),
+    *("front end Attached.descriptors", "front end Hello.knows"),
+)
 """Optional fields that nobody sends any more.  A receiver of the last release uses their defaults."""
 as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="it takes root and CRIU")
 
@@ -37,6 +42,7 @@ def test_messages_have_gained_and_lost_only_optional_fields() -> None:
     """They pass between releases during an update."""
     released, today = set((HERE / f"messages-{LATEST}.txt").read_text("utf-8").splitlines()), messages.lines()
     retired = {line for line in released if line.partition(":")[0] in RETIRED and line.endswith("optional")}
+    retired |= {line for line in released if line.startswith("Share.")}  # only `AskMachine.shares` held these
     assert sorted(released - today) == sorted(retired)
     records = {line.partition(".")[0] for line in released}
     assert [line for line in today - released if line.partition(".")[0] in records and line.endswith("required")] == []

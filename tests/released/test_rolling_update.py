@@ -51,7 +51,7 @@ def begin_work(site):
     for name, program in families.items():
         site.run(name, program)
         site.move(name, "node2", part=True)
-    site.run("unmoved")
+    site.run("unmoved", options="--lazy" if site.owner else "")  # the release's engine for all users refuses it
     site.run("family", WITH_CHILD)
     site.run("protected", options="--checkpoint 1h")
     site.omview("checkpoint protected")

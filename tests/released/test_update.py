@@ -71,7 +71,7 @@ def updated(lab, commit):
         old("serve", "--daemon", node=node)
     wait_for(lambda: states(old("nodes", "--json")) == ["up"] * 3, SECONDS)
     for name in ("saved", "suspended"):
-        old("run", "-d", "--name", name, "--", "python3", "-c", PROGRAM, name)
+        old("run", "-d", "--lazy", "--name", name, "--", "python3", "-c", PROGRAM, name)
     wait_for(lambda: written(lab, "saved.log") and written(lab, "suspended.log"), SECONDS)
     old("save", "saved", "saved.job")
     old("suspend", "suspended")

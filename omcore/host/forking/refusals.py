@@ -1,6 +1,6 @@
 """How a program of `standalone.py` refuses an engine of another build: each in the way that its engine expects errors.
 
-These answers must stay readable for 0.2.0.  None of the programs has touched a job by then.
+These answers must stay readable for the last release.  None of the programs has touched a job by then.
 """
 
 from __future__ import annotations

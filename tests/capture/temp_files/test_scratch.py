@@ -200,7 +200,7 @@ async def test_sockets_locks_and_its_own_run_go_along(place: Path) -> None:
         await trip.ask("kill %1")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root's job can uncover the /run/lock that jobs of 0.2.0 have")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root's job can uncover the /run/lock that saved jobs of 0.2.0 have")
 async def test_a_job_whose_image_has_a_run_lock_keeps_it_to_itself() -> None:
     path = f"/run/lock/omview-test-{os.getpid()}"
     async with home() as here:

@@ -165,7 +165,7 @@ class Node:
 
     def __init__(self, nodes, number, name):
         self._nodes, self.name, self.id = nodes, name, NodeId(str(number) * 64)
-        self.info = NodeInfo(self.id, number, name, version=FULL_VERSION, proto=PROTO, knows=1000, serial=1)
+        self.info = NodeInfo(self.id, number, name, version=FULL_VERSION, proto=PROTO, serial=1)
         self.is_lost = False  # by the gossip
         self.cut_off = set()  # the nodes whose questions it does not get
         self.handlers = HandlerTable()

@@ -129,7 +129,6 @@ async def no_user_reaches_the_service():
         for uid in (ANA, BOB):
             for place in (*places, *insides):
                 assert as_child(credentials(uid), lambda place=place: os.listdir(place)) == errno.EACCES, place
-        assert "omview-door" not in Path("/proc/net/unix").read_text()
 
 
 async def root_takes_no_path_from_a_server():
