@@ -146,7 +146,7 @@ def main(archive: str, omview: str) -> int:
             node = Node(work, name, omview)
             state = node.place()
             shutil.rmtree(state)
-            shutil.copytree(pack / name, state)
+            shutil.copytree(pack / name, state, symlinks=True)
             move_times(state, by)
             shutil.copy(pack / f"{name}.toml", node.home / "config/omview/config.toml")
             history[name] = state, rows(state), len((state / "audit.log").read_text().splitlines())

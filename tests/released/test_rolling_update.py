@@ -41,6 +41,11 @@ def site(request):
             yield Site(lab, place, released, request.param, stack)
 
 
+def part_options(site):
+    """Accept a copy of /tmp where a part cannot see that of its job."""
+    return "" if site.owner and fuse.may_mount() else "--yes"
+
+
 def begin_work(site):
     """Return the names of the jobs that have a part on node2, and that of the adopted program."""
     families = {"script": WITH_CHILD}
@@ -48,9 +53,11 @@ def begin_work(site):
         families["pool"] = WITH_WORKER
         for node in NODES:
             site.lab.type("root", OPEN_FUSE, node)
+            site.restart(node)  # an engine looks for FUSE when it starts
+        wait_for(lambda: site.needing_an_update() == [], 120)
     for name, program in families.items():
         site.run(name, program)
-        site.move(name, "node2", part=True)
+        site.move(name, "node2", part_options(site), part=True)
     site.run("unmoved", options="--lazy" if site.owner else "")  # the release's engine for all users refuses it
     site.run("family", WITH_CHILD)
     site.run("protected", options="--checkpoint 1h")
@@ -125,7 +132,7 @@ def test_all_work_survives_and_moves_afterwards(site):
     site.move("unmoved", "node2", "--verify")
     site.move("protected", "node2")
     site.move("guest", "node2")
-    site.move("family", "node2", part=True)
+    site.move("family", "node2", part_options(site), part=True)
     for name in ("away", adopted, *families):
         site.move(name, "home")
     for program in site.programs.values():

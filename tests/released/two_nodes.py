@@ -43,6 +43,7 @@ class Site:
         self.lab, self.place, self.owner, self.stack = lab, place, owner, stack
         self.commands = dict.fromkeys(NODES, shlex.join(released))
         self.programs = {}
+        self._environments = {node: lab.engine(int(node[-1])).environ() for node in NODES}
 
     def omview(self, words, node="node1", fails=False):
         return " ".join(self.lab.type("ana", f"cd {SHARED}; {self.commands[node]} {words}", node, fails=fails).split())
@@ -90,6 +91,6 @@ class Site:
             shutil.copytree(ROOT / name, packages / name)
 
     def restart(self, node):
-        known = self.lab.engine(int(node[-1])).environ()
+        known = self._environments[node]
         kept = [f"{name}={known[name]}" for name in ("OMVIEW_CRIU", "CONFIGURATION_DIRECTORY") if name in known]
         self.lab.type(self.owner or "root", f"env {shlex.join(kept)} {self.commands[node]} serve --restart", node)
