@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 
 import pytest
@@ -74,9 +75,11 @@ def test_nobody_there_is_one_sentence(visited: FakeClient, omview: Omview, where
     assert not visited.told
 
 
-def test_disconnect_shows_what_ends_and_asks(visited: FakeClient, omview: Omview) -> None:
+def test_disconnect_shows_what_ends_and_asks(visited: FakeClient, omview: Omview, monkeypatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
     said = omview("disconnect", "birch:pts/3")
     assert "41  -bash" in said.out
+    assert "Nothing was done." in said.err
     assert said.code != 0
     assert not visited.told
     assert "Name one session." in omview("disconnect", "birch").err
