@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import compileall
 import gc
+import hashlib
 import os
 import signal
 import sys
@@ -14,6 +15,9 @@ import pytest
 import pytest_asyncio
 
 pytest.register_assert_rewrite("tests.support")
+
+from tests.support.preload import load_product  # noqa: E402  the line above must precede the package
+
 pytest_plugins = [
     "tests.support.fixtures.conditions",
     "tests.support.fixtures.engines",
@@ -43,6 +47,10 @@ def _kill(pid, number, kill=os.kill, ours=os.readlink("/proc/self/ns/pid")):  # 
 os.kill = _kill
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--shuffle", metavar="SEED", help="run the files, and the tests of each, in this seed's order")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Write bytecode even under PYTHONDONTWRITEBYTECODE: compiling is most of a collection, and of a shim's start."""
     sys.dont_write_bytecode = False
@@ -52,7 +60,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Keep the garbage collector off the modules and tests just loaded; it took over a fifth of the app's tests."""
+    """Load all of omview, and keep the garbage collector off what is loaded: it costs a fifth of the app's tests."""
+    load_product()
     gc.collect()
     gc.freeze()
     gc.set_threshold(10_000)
@@ -75,11 +84,20 @@ def pytest_runtest_protocol(item):
 
 
 @pytest.hookimpl(tryfirst=True)  # xdist reads the groups
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run the labs first, or they would be the tail.  Tests that share engines need one loop and one worker."""
     for item in items:
         if item.get_closest_marker("shares_engines") and pytest_asyncio.is_async_test(item):
             item.add_marker(pytest.mark.asyncio(loop_scope="module"), append=False)
             if not item.get_closest_marker("xdist_group"):
                 item.add_marker(pytest.mark.xdist_group(item.path.stem))
-    items.sort(key=lambda item: item.get_closest_marker("lab") is None)
+    if seed := config.option.shuffle:
+        items.sort(key=lambda item: _shuffled_place(seed, item))
+    else:
+        items.sort(key=lambda item: item.get_closest_marker("lab") is None)
+
+
+def _shuffled_place(seed: str, item: pytest.Item) -> list[bytes]:
+    """A file's tests stay together, for its fixtures.  Two tests keep their order when others are left out."""
+    file, _, _ = item.nodeid.partition("::")
+    return [hashlib.sha256(f"{seed} {name}".encode()).digest() for name in (file, item.nodeid)]
