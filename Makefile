@@ -7,8 +7,8 @@ MAKEFLAGS += --no-print-directory
 AS :=
 BIN := .venv/bin
 STAMP := .venv/.installed
-# Three at a time, also on two cores: many tests wait.
-PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
+# Three at a time, also on two cores: many tests wait. In a random order: SHUFFLE=7
+PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8 $(if $(SHUFFLE),--shuffle $(SHUFFLE))
 # Tests are chosen by their markers, which pyproject.toml explains.
 FAST := not (long or slow or criu or lab or io)
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
@@ -17,10 +17,11 @@ MPI := mpirun.openmpi=openmpi-bin /usr/include/$$(uname -m)-linux-gnu/openmpi/mp
 CROSS_x86_64 := aarch64-linux-gnu-gcc=gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/include/stdio.h=libc6-dev-arm64-cross
 CROSS_aarch64 := x86_64-linux-gnu-gcc=gcc-x86-64-linux-gnu /usr/x86_64-linux-gnu/include/stdio.h=libc6-dev-amd64-cross
 COMPILERS := gcc /usr/include/stdio.h=libc6-dev $(CROSS_$(shell uname -m))
+EMULATOR := cpio depmod=kmod qemu-system-x86_64=qemu-system-x86 mke2fs=e2fsprogs
 # Snakemake, Toil, Parsl and other workflow tools, in an environment of their own.  It has Python 3.14, since Parsl's dill fails on 3.15.
 CLIENTS := build/clients/.installed
 
-.PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install test-newest format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu ci-setup demo test-fast test test-main test-changed test-rest test-all compile-tests check docs test-install test-newest format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the everyday targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -39,6 +40,10 @@ apt:
 criu: venv ## Get CRIU 4.2 or newer for this user, beside the system's packages
 	@$(BIN)/python -P -m omcore.setup.local.criu.fetch
 
+# All that .ci/run needs, so that apt runs neither twice at once nor beside a test
+ci-setup: venv apt criu
+	@bash tools/setup/apt.sh $(COMPILERS) $(EMULATOR)
+
 demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and the app on the first
 	@bash tools/demo/run.sh
 
@@ -49,15 +54,25 @@ test: venv apt criu ## Before a commit: make check, the fast tests, and a real m
 	@$(MAKE) -j2 check compile-tests
 	@$(PYTEST) -rfEs -m "smoke or $(FAST)"
 
-test-rest: venv apt criu ## What CI runs after make test: all other tests that are not marked `long`
+test-main: venv apt criu ## What CI runs after make test: the main path of each feature
+	@bash tools/setup/apt.sh $(COMPILERS)
+	@grep '^tests/' tests/main_paths.txt | xargs -d '\n' $(PYTEST) -rfEs
+
+test-changed: venv apt criu ## The tests of the folders that differ from the branch main, or from BASE=COMMIT
+	@$(BIN)/python -m tools.checks.changed $(or $(BASE),main) | xargs -r -d '\n' $(PYTEST) -rfEs -m "not long"
+
+test-rest: venv apt criu ## All tests that make test leaves out and that are not marked `long`; the newest Python; Linux 6.1
 	@bash tools/setup/apt.sh $(COMPILERS) g++ parallel zsh tcsh fish mosh
 	@$(PYTEST) -rfEs -m "not (long or smoke or $(FAST))"
+	@$(MAKE) test-newest
+	@$(MAKE) test-kernels KERNELS=6.1 QUICK=1
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
 	@bash tools/setup/apt.sh $(COMPILERS) g++ parallel zsh tcsh fish mosh dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
 	@[ -d build/apptainer ] || ! command -v micromamba >/dev/null || micromamba create -qy -p $(CURDIR)/build/apptainer -c conda-forge apptainer
-	@$(PYTEST)
+	@$(PYTEST) -m "not online"
+	@$(BIN)/python -m pytest --online -m online
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
 compile-tests: venv
@@ -75,12 +90,12 @@ docs: venv ## Write the reference pages and the man pages from the code
 
 # Install the last commit by pipx, uv, a wheel and on conda's Python, and move jobs: INSTALL_PYTHON=/path/to/python INSTALL_CONDA="3.15 newest"
 test-install: venv apt criu
-	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest -rsP tests/e2e/test_install.py
-	@OMVIEW_TEST_WITHOUT_APT=1 $(BIN)/python -m pytest -rs tests/e2e/test_without_apt.py
+	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest --online -rsP tests/e2e/test_install.py
+	@OMVIEW_TEST_WITHOUT_APT=1 $(BIN)/python -m pytest --online -rs tests/e2e/test_without_apt.py
 
 # Install the last commit on conda-forge's newest Python, open the app there, and move jobs
 test-newest: venv apt criu
-	@INSTALL_WAYS=conda INSTALL_CONDA=newest $(BIN)/python -m pytest -rs tests/e2e/test_install.py
+	@INSTALL_WAYS=conda INSTALL_CONDA=newest $(BIN)/python -m pytest --online -rs tests/e2e/test_install.py
 
 format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .
@@ -194,10 +209,10 @@ test-arm: venv
 	@bash tools/setup/apt.sh cpio qemu-system-aarch64=qemu-system-arm
 	@bash tools/arm/run.sh $(or $(ARM),tests/pods/test_pod_moves.py tests/pods/test_pod_rootless.py tests/adoption/test_adopt.py)
 
-# Boot Debian's kernels under QEMU, and move jobs there as an ordinary user: KERNELS="5.10 6.1 6.12" QUICK=1
+# Boot Debian's kernels under QEMU, and move jobs there as an ordinary user: KERNELS="5.10 6.1 6.12" QUICK=1 TESTS=tests/kernels
 test-kernels: venv criu
-	@bash tools/setup/apt.sh cpio depmod=kmod qemu-system-x86_64=qemu-system-x86 mke2fs=e2fsprogs
-	@$(BIN)/python -m tools.kernels $(KERNELS) $(if $(QUICK),--quick)
+	@bash tools/setup/apt.sh $(EMULATOR)
+	@$(BIN)/python -m tools.kernels $(KERNELS) $(if $(QUICK),--quick) $(if $(TESTS),--tests $(TESTS))
 
 # Two whole machines under QEMU: clocks, firewall, power cut, reboot, an hour of moves: MINUTES=5
 test-machines: venv criu

@@ -18,7 +18,7 @@ from tests.support.adoptkit import CAN_ADOPT
 from tests.support.engines.kit import pair
 from tests.support.scenes import carried, memorykit, process_state, timing, ways
 
-pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT]
 
 SCENES = {
     name: getattr(module, name)

@@ -18,7 +18,7 @@ import pytest
 from omcore import __version__
 from omcore.common.paths import find_paths
 
-pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.criu, pytest.mark.slow, pytest.mark.online]
 
 PROJECT, TOOLS = Path(__file__).parents[2], Path(sys.executable).parent
 VENV = "$PYTHON -m venv env && mkdir -p .local/bin && ln -s ~/env/bin/omview .local/bin && env/bin/pip install -q"

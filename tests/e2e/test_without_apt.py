@@ -31,6 +31,7 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.criu,
     pytest.mark.lab,
+    pytest.mark.online,
     pytest.mark.timeout(900),
     pytest.mark.skipif(not os.environ.get("OMVIEW_TEST_WITHOUT_APT"), reason="make test-install"),
     pytest.mark.skipif(os.geteuid() != 0, reason="it takes root"),

@@ -29,7 +29,6 @@ pytestmark = [
     pytest.mark.io,
     pytest.mark.criu,
     pytest.mark.skipif(CRIU is None, reason="no CRIU"),
-    pytest.mark.usefixtures("own_scratch"),
 ]
 ALL = [
     pytest.param(scene, id=scene.__name__, marks=[may_adopt] if "adopt" in scene.__name__ else [])

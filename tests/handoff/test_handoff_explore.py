@@ -12,7 +12,7 @@ from tests.support.tiers import long_except
 
 pytestmark = pytest.mark.usefixtures("no_search_for_cycles")
 
-# Under a minute each; CI has a quarter of them.
+# Under a minute each; `make test-rest` has a quarter of them.
 SMALL = [
     Bounds(),
     Bounds(home="s"),

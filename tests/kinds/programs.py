@@ -31,7 +31,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     only: str = ""  # "user" or "root": it refuses to work for the other
     truth: str = ""  # codes of the reasons for which it really cannot move
     barred: str = ""  # its error message where it needs rights that an ordinary user's job does not get
-    light: bool = False  # runs in CI
+    light: bool = False  # runs in make test-rest
     seconds: float = 120.0
 
 

@@ -21,7 +21,6 @@ pytestmark = [
     pytest.mark.criu,
     pytest.mark.slow,
     pytest.mark.skipif(CRIU is None, reason="no CRIU"),
-    pytest.mark.usefixtures("own_scratch"),
 ]
 
 

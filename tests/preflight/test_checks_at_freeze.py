@@ -32,7 +32,6 @@ pytestmark = [
     pytest.mark.criu,
     pytest.mark.skipif(CRIU is None, reason="no CRIU"),
     pytest.mark.usefixtures("only_when_asked"),
-    pytest.mark.usefixtures("own_scratch"),
 ]
 
 

@@ -1,4 +1,4 @@
-"""Chooses which cases of a test run in CI; see "Test tiers" in docs/design/testing.md."""
+"""Chooses which cases of a test run in `make test-rest`; see "Test tiers" in docs/design/testing.md."""
 
 import pytest
 

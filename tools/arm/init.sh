@@ -25,7 +25,7 @@ hostname arm
 ip link set lo up
 depmod
 cd /omview
-export PYTHONPATH=/omview
+export PYTHONPATH=/omview OMVIEW_TEST_ISOLATED=1 # the machine is the tests' isolation
 uname -srm
 criu --version | head -1
 eval "setsid /usr/local/python/bin/python3 -m pytest -p no:cacheprovider --assert=plain --color=no $(cat arguments)" </dev/null 2>&1

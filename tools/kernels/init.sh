@@ -50,7 +50,8 @@ if grep -q test_large_jobs /share/command; then # swap, and a control group such
 fi
 
 cd /omview
-setpriv --reuid ana --regid ana --init-groups --reset-env env LANG=C.UTF-8 PATH=/usr/local/python/bin:/usr/bin \
+# The machine is the tests' isolation: they are to meet its kernel as a user does, in the initial namespaces.
+setpriv --reuid ana --regid ana --init-groups --reset-env env OMVIEW_TEST_ISOLATED=1 LANG=C.UTF-8 PATH=/usr/local/python/bin:/usr/bin \
     setsid bash /share/command </dev/null 2>&1 | cat >>/share/output &
 until [ -e /share/status ] || ! kill -0 $! 2>/dev/null; do sleep 1; done # bash reaps the orphans meanwhile
 sleep 1

@@ -41,8 +41,10 @@ def build(kernels: list[str]) -> None:
             subprocess.run(["bash", _BUILD, "kernel", folder, SUITES[kernel], _SYSTEM], check=True)
             (folder / recipe).touch()
     with tempfile.TemporaryDirectory(dir=PLACE) as tree:
-        wanted = ["omcore", "omview", "tests", "tools", "docs", "pyproject.toml"]
-        subprocess.run(["cp", "-a", *wanted, tree], cwd=PROJECT, check=True)
+        for name in ("omcore", "omview", "tests", "tools", "docs"):
+            # Without the bytecode, which tests that run meanwhile may be writing.
+            shutil.copytree(PROJECT / name, f"{tree}/{name}", ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copy(PROJECT / "pyproject.toml", tree)
         subprocess.run(["cp", "-a", find_paths().criu, f"{tree}/criu"], check=True)
         subprocess.run([sys.executable, "-m", "compileall", "-qq", "-d", "/omview", tree], check=True)
         os.chmod(tree, 0o755)

@@ -26,7 +26,6 @@ HAS_LANDLOCK = ctypes.CDLL(None).syscall(444, None, 0, 1) > 0
 pytestmark = [
     pytest.mark.io,
     pytest.mark.skipif(not HAS_LANDLOCK, reason="the kernel has no Landlock"),
-    pytest.mark.usefixtures("own_scratch"),
 ]
 WAYS = ("plain", "streamed", "part", "adoption", "saved")
 SHORT = {("plain", "main thread"), ("part", "other thread"), ("adoption", "main thread"), ("saved", "no reading")}

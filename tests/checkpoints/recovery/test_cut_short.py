@@ -13,7 +13,7 @@ from tests.support.engines.kit import spec, until
 from tests.support.queuekit import GATE, lines, wait
 from tests.support.recoverykit import Job
 
-pytestmark = [pytest.mark.slow, pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.slow, pytest.mark.criu]
 
 NOTE = "def note(word):\n    with open('log', 'a') as file: print(word, file=file)"
 

@@ -19,7 +19,7 @@ from tests.support import savedkit as saved
 from tests.support.engines.kit import until
 from tests.support.recoverykit import Job
 
-pytestmark = [pytest.mark.slow, pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.slow, pytest.mark.criu]
 PUT = """
 import shutil
 def put(path, text="", mode="w"):

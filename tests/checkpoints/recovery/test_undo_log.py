@@ -28,7 +28,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.criu,
     pytest.mark.skipif(os.uname().machine != "x86_64", reason="file calls are trapped on x86-64 only"),
-    pytest.mark.usefixtures("own_scratch"),
 ]
 
 TOOLS = """

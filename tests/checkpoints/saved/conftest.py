@@ -2,5 +2,5 @@ import pytest
 
 
 @pytest.fixture(autouse=True)
-def _without_files_of_other_tests(own_scratch, without_files_of_other_tests):
+def _without_files_of_engines(without_files_of_engines):
     """Applies to every test in this folder."""

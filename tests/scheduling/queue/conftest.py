@@ -11,5 +11,5 @@ def _two_cores(monkeypatch):
 
 
 @pytest.fixture(autouse=True)
-def _without_files_of_other_tests(without_files_of_other_tests):
+def _without_files_of_engines(without_files_of_engines):
     """Applies to every test in this folder."""

@@ -28,7 +28,7 @@ from tests.support.savedkit import start
 from tests.support.tiers import long_except
 from tests.support.workers import kit as workers
 
-pytestmark = [pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.criu]
 long = pytest.mark.long
 COUNT = f"""exec {sys.executable} -Suc 'import os, time
 print(0)

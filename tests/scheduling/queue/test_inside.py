@@ -21,7 +21,7 @@ from tests.support.engines.kit import pair, until
 from tests.support.queuekit import GATE, lines, output, queue, runs, submit, wait
 from tests.support.systemkit import ANA, BOB, as_user, in_own_world, job_spec, system_cluster
 
-pytestmark = [pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.criu]
 
 OMVIEW = f"{shlex.quote(sys.executable)} -m omview"
 

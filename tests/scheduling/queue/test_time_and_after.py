@@ -13,7 +13,7 @@ from omcore.types import OutputFiles, Resources, TimeLimit, replace
 from tests.support.engines.kit import ended, pair, spec, until
 from tests.support.queuekit import GATE, lines, queue, row, runs, submit, tasks, wait, waits
 
-pytestmark = [pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.criu]
 
 
 def ran_s(at, job):

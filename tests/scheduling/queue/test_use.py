@@ -15,7 +15,7 @@ from tests.support.engines.kit import pair, spec, until
 from tests.support.queuekit import queue, row, submit, tasks, wait
 from tests.support.recoverykit import Job
 
-pytestmark = [pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.criu]
 MIB = 1 << 20
 STAGES = """
 import os, sys, time

@@ -12,7 +12,7 @@ from tests.support.engines.faults import lose
 from tests.support.engines.kit import ended, pair, spec, until
 from tests.support.queuekit import free_memory, lines, nothing_is_reserved, queue, row, runs, submit, wait, waits
 
-pytestmark = [pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
+pytestmark = [pytest.mark.criu]
 long = pytest.mark.long
 
 

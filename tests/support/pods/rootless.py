@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import functools
 import os
 import shutil
@@ -29,16 +28,10 @@ AS_USER = [
 ]
 
 
+@functools.cache
 def readable_copy() -> tuple[Path, str]:
     """A copy of the sources that every user can read, and the CRIU for it."""
-    return _copy_in(os.stat("/dev/shm").st_ino)
-
-
-@functools.cache
-def _copy_in(_inode: int) -> tuple[Path, str]:
-    """One for each /dev/shm: the fixture `own_scratch` gives a file of tests another, and deletes it afterwards."""
     place = Path(tempfile.mkdtemp(prefix="omview-rootless-", dir="/dev/shm"))
-    atexit.register(shutil.rmtree, place, ignore_errors=True)
     libraries = Path(msgspec.__file__).parents[1]
     for origin in (ROOT / "omcore", libraries / "msgspec", libraries / "cryptography"):
         shutil.copytree(origin, place / origin.name)  # with the bytecode: compiling takes most of a shim's start

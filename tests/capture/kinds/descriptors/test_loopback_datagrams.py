@@ -1,7 +1,10 @@
 """Unread datagrams that came over loopback are sent again, or lost, but never given to another socket."""
 
+import os
 import select
+import shutil
 import socket
+import subprocess
 
 import pytest
 
@@ -19,6 +22,15 @@ def udp(keep):
     return make
 
 
+@pytest.fixture
+def device():
+    if os.geteuid() != 0 or not shutil.which("ip"):
+        pytest.skip("a second network device takes root and iproute2")
+    subprocess.run(["ip", "link", "add", "second", "type", "bridge"], check=True)
+    yield "second"
+    subprocess.run(["ip", "link", "delete", "second"], check=True)
+
+
 def send(sender, receiver, data):
     sender.sendto(data, receiver.getsockname())
     assert select.select([receiver], [], [], 20)[0]
@@ -33,12 +45,10 @@ def test_an_unread_datagram_comes_again_from_its_sender(udp, children, keep):
     assert receiver.recvfrom(9) == (b"hello", sender.getsockname())
 
 
-def test_a_datagram_is_dropped_if_its_socket_has_turned_to_another_device(udp, children):
+def test_a_datagram_is_dropped_if_its_socket_has_turned_to_another_device(udp, children, device):
     sender, receiver = udp(), udp()
     send(sender, receiver, b"hello")
-    if not (devices := [name for _, name in socket.if_nameindex() if name != "lo"]):
-        pytest.skip("no second network device")
-    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, devices[0].encode())
+    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
     assert datagrams.look([children.holding(sender, receiver).pid]) == []
 
 
