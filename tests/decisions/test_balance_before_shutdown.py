@@ -20,7 +20,7 @@ def plan(*codes: str, own: str = "") -> MovePlan:
 
 
 def test_each_try_begins_with_another_way_and_none_is_left_out() -> None:
-    assert [ways(tries)[0] for tries in range(4)] == [*WAYS, WAYS[0]]
+    assert [ways(tries)[0] for tries in range(len(WAYS) + 1)] == [*WAYS, WAYS[0]]
     assert all(sorted(map(repr, ways(tries))) == sorted(map(repr, WAYS)) for tries in range(4))
 
 
