@@ -117,9 +117,11 @@ def test_load_falls_at_once_and_rises_slowly(sensor: HostSensor) -> None:
     assert sensor._smoothed(0.1) == pytest.approx(0.1)
 
 
-def test_it_works_when_no_descriptor_is_left(sensor: HostSensor) -> None:
+@pytest.mark.parametrize("whole_machine", [True, False])
+def test_it_works_when_no_descriptor_is_left(whole_machine: bool) -> None:
     code = (
-        "import resource, os\nfrom omcore.host.sensors.host import HostSensor\ns = HostSensor(); s.sample(1.0)\n"
+        "import resource, os\nfrom omcore.host.sensors.host import HostSensor, detect\n"
+        f"s = HostSensor(detect({whole_machine=})); s.sample(1.0)\n"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))\nx = s.sample(2.0)\n"
         "print(x.uptime_s > 0 < x.mem_used_bytes)"
     )

@@ -169,13 +169,15 @@ def test_an_orphan_has_its_new_parent_at_once(start: Start) -> None:
     assert new not in {middle, 0}
 
 
-def test_a_kernel_thread_is_put_in_brackets() -> None:
+def test_a_process_without_a_command_line_is_put_in_brackets(start: Start) -> None:
+    """As a kernel thread is, which no test can see in its PID namespace."""
+    pid = python(start, "os.fork() or os._exit(0);" + WAIT)
+    (zombie,) = children(pid)
+    await_state(zombie, "Z")
     sensor = ProcessSensor(1)
     sensor.scan()
-    threads = [view for view in sensor.full() if view.ppid == 2]
-    if not threads:
-        pytest.skip("no kernel threads are visible here")
-    assert all(view.command == f"[{view.name}]" for view in threads)
+    (view,) = (view for view in sensor.full() if view.ppid == pid)
+    assert view.command == f"[{view.name}]"
 
 
 def test_all_below_a_root_belong_to_its_job(start: Start) -> None:

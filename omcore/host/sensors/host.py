@@ -134,7 +134,10 @@ class HostSensor:
             return own + guest  # only for the split: the machine counts its tasks itself
         if self.limits.cpu_procs_dir:
             return _processes_of(self.limits.cpu_procs_dir)
-        return procfs.pids()
+        try:
+            return procfs.pids()
+        except OSError:  # no descriptor is left
+            return list(self._meter.readings)
 
     def units(self, root: int) -> tuple[Unit, ...]:
         """Return the processes of a job that are busy in parallel."""
