@@ -30,7 +30,8 @@ from tests.support.adoptkit import (
     maps_of,
     pss_bytes,
 )
-from tests.support.engines.kit import Engine, pair, seen, until
+from tests.support.engines.kit import Engine, pair, seen
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, *CAN_ADOPT]
 

@@ -16,7 +16,8 @@ from omcore.host.linux import procfs
 from omcore.protocol import requests
 from omcore.types import JobState
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking
-from tests.support.engines.kit import pair, seen, until
+from tests.support.engines.kit import pair, seen
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, *CAN_ADOPT]
 

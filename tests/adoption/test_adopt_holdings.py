@@ -18,7 +18,8 @@ from omcore.moves.adopting import hold
 from omcore.moves.adopting.adopt import Adoptions
 from omcore.types import Check, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, *CAN_ADOPT]
 

@@ -13,7 +13,8 @@ import pytest
 
 from omcore.errors import NotMovable
 from tests.support.adoptkit import Shell, is_deputy, may_adopt
-from tests.support.engines.kit import Engine, pair, until
+from tests.support.engines.kit import Engine, pair
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

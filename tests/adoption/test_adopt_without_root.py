@@ -17,9 +17,10 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.adopting.hold import Hold
 from omcore.types import ProcKey, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on, is_deputy, job_on
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.scenes import fault_sweep
 from tests.support.userkit import as_nobody
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, *CAN_ADOPT]
 HERE = Path(__file__).parent

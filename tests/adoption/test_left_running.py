@@ -3,7 +3,8 @@
 import pytest
 
 from tests.support.adoptkit import CAN_ADOPT, adopted
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT]
 

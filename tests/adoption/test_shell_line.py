@@ -12,7 +12,7 @@ import pytest
 from omcore.adoption.yama import grants, permission, start_up
 from omcore.host.linux import procfs
 from tests.support.lab.cluster import Screen
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.io, pytest.mark.slow]
 AT_SCOPE_1 = f"""#!{sys.executable}

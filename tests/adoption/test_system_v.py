@@ -12,8 +12,9 @@ from omcore.errors import NotMovable
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
 from tests.support.adoptkit import CAN_ADOPT
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.scenes.parent import PARENT
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT]
 

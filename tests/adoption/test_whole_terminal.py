@@ -11,7 +11,8 @@ import pytest
 from omcore.host.linux import procfs
 from tests.adoption.terminalkit import START, Terminal
 from tests.support.adoptkit import CAN_ADOPT, asking, is_deputy, job_on
-from tests.support.engines.kit import pair, seen, until
+from tests.support.engines.kit import pair, seen
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, *CAN_ADOPT]
 EVERY_SHELL = [pytest.param(name, marks=[] if name == "bash" else pytest.mark.long) for name in START]

@@ -11,8 +11,8 @@ from omcore.host.forking.client import OPTIONS, STANDALONE
 from omcore.host.linux import procfs
 from omcore.protocol.frames import ALONE
 from omcore.types import replace
-from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, HERE, PYTHON, home, traced_history
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

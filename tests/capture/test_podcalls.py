@@ -8,8 +8,7 @@ import select
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,6 +18,7 @@ from omcore.capture.clocks import Clock
 from omcore.capture.tracing import interrupted_calls
 from omcore.host.linux import procfs
 from tests.support.capturekit import encode
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.io
 
@@ -62,12 +62,6 @@ while True:
 """Makes the same poll() again for each "a" that it reads, and computes after any other byte."""
 
 
-def until(condition: Callable[[], bool]) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end
-
-
 @pytest.fixture
 def polling() -> Iterator[subprocess.Popen[bytes]]:
     if platform.machine() != "x86_64":
@@ -86,7 +80,7 @@ def tell(process: subprocess.Popen[bytes], key: bytes) -> None:
     process.stdin.write(key)
     assert select.select([process.stdout], [], [], 30)[0]
     process.stdout.read(1)
-    until(lambda: key == b"c" or Path(f"/proc/{process.pid}/syscall").read_text().startswith(f"{POLL} "))
+    wait_for(lambda: key == b"c" or Path(f"/proc/{process.pid}/syscall").read_text().startswith(f"{POLL} "))
 
 
 def test_a_thread_that_is_runnable_at_the_second_look_keeps_its_call(polling: subprocess.Popen[bytes]) -> None:
@@ -103,6 +97,6 @@ def test_a_call_made_anew_does_not_inherit_a_deadline(polling: subprocess.Popen[
     if anew:
         tell(polling, b"a")
     polling.send_signal(signal.SIGSTOP)
-    until(lambda: procfs.state(polling.pid) == "T" and interrupted_calls._call_of(polling.pid) is not None)
+    wait_for(lambda: procfs.state(polling.pid) == "T" and interrupted_calls._call_of(polling.pid) is not None)
     waits.confirm()
     assert waits.timed(polling.pid, number, arguments) != anew

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.capture import clocks
 from omcore.capture.tracing import interrupted_calls
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

@@ -13,7 +13,7 @@ from collections import defaultdict
 from omcore.errors import OmError
 from omcore.types import Resources, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ChaosLab, end_on_sigterm, kill
-from tests.chaos.power import until
+from tests.support.waiting import until
 
 TASKS, FAULTS, WAIT_S = 100, 4, 240
 SILENT_S = 12  # so long that the others count the host as lost
@@ -71,7 +71,7 @@ async def play(lab, seed):
             run = RunSpec((), "/", ("PATH=/usr/bin:/bin",))
             lists[name] = (await client.submit(run, lines, retries=1)).job  # the log is to show each run
     for step in range(FAULTS):
-        await until("tasks run", lambda step=step: len(runs_in(log)) > step * 2 * TASKS / (FAULTS + 1), WAIT_S)
+        await until(lambda step=step: len(runs_in(log)) > step * 2 * TASKS / (FAULTS + 1), WAIT_S, "tasks run")
         for name, job in lists.items():
             for task in await tasks_of(lab.hosts[name], job, "done"):
                 done.setdefault((name, task.number), task.started)
@@ -94,7 +94,7 @@ async def play(lab, seed):
             whole = Resources(max(1, int(node.sample.cores)))
             job = (await client.start(RunSpec(("/bin/true",), "/", (), on=node.name, detach=True, queue=whole))).job
             assert (await client.wait(job)).status == 0
-    await until("no pod is left", lambda: not any(map(lab.watch().shims, lab.hosts)))
+    await until(lambda: not any(map(lab.watch().shims, lab.hosts)), WAIT_S, "no pod is left")
     return f"{', '.join(map(' '.join, story))}; {sum(map(len, runs.values())) - len(runs)} ran again"
 
 

@@ -12,7 +12,6 @@ import itertools
 import sqlite3
 import sys
 import time
-from collections.abc import Callable
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery.restoring import SESSION_S
@@ -22,6 +21,7 @@ from omcore.protocol import requests
 from omcore.types import CheckpointPolicy, JobId, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, end_on_sigterm, kill
 from tests.chaos.watch import JOB
+from tests.support.waiting import until
 
 COUNT = f"""
 import os, sqlite3, sys, time
@@ -73,13 +73,6 @@ CASES = [
 ]
 
 
-async def until(what: str, true: Callable[[], object], within_s: float = WAIT_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not true():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        await asyncio.sleep(0.05)
-
-
 class PowerRun:
     """One case; `go` raises AssertionError."""
 
@@ -104,12 +97,16 @@ class PowerRun:
             await self._disturb()
             await self._counts(RECOVERS_S)
             (self.work / "stop").touch()
-            await until("it ends", lambda: (book := self.home.journal(self.job)) and book.end and book.end.status == 7)
+            await until(
+                lambda: (book := self.home.journal(self.job)) and book.end and book.end.status == 7, WAIT_S, "it ends"
+            )
         finally:
             watch.stop()
         assert not watch.doubles, f"two copies ran: {watch.doubles[0]}"
         await self._compare()
-        await until("nothing is left", lambda: not any(watch.shims(one) or self._left(one) for one in self.lab.hosts))
+        await until(
+            lambda: not any(watch.shims(one) or self._left(one) for one in self.lab.hosts), WAIT_S, "nothing is left"
+        )
 
     def _left(self, name: str) -> bool:
         places = f"{ROOT[1:]}/state/omview/*/checkpoints/*/*.*", "dev/shm/omview-*/checkpoint-*"
@@ -117,9 +114,9 @@ class PowerRun:
 
     async def _counts(self, within_s: float = WAIT_S) -> None:
         log = self.work / "log"
-        await until("it begins", log.exists)
+        await until(log.exists, WAIT_S, "it begins")
         size = log.stat().st_size
-        await until("it counts on", lambda: log.stat().st_size > size + 20, within_s)
+        await until(lambda: log.stat().st_size > size + 20, within_s, "it counts on")
 
     async def _disturb(self) -> None:
         self.lab.on_hit = self._hit
@@ -131,7 +128,7 @@ class PowerRun:
         else:
             await self.lab.hosts[self.case.runner].do("reboot", IN_MEMORY)
             cause = asyncio.create_task(self.lab.hosts[self.case.runner].serve())
-        await until("the point is reached", self.struck.is_set)
+        await until(self.struck.is_set, WAIT_S, "the point is reached")
         for host in slow:
             host.slow("")
         await asyncio.gather(cause, *(self.lab.hosts[name].serve() for name in self.case.victims))
@@ -148,7 +145,9 @@ class PowerRun:
                 kill(host.engine())
                 if self.case.fault == "power":
                     await host.do("reboot", IN_MEMORY)
-            await until("they are down", lambda: not any(self.lab.hosts[name].engine() for name in self.case.victims))
+            await until(
+                lambda: not any(self.lab.hosts[name].engine() for name in self.case.victims), WAIT_S, "they are down"
+            )
             self.struck.set()
         return "go"
 

@@ -20,6 +20,7 @@ from omcore.errors import EngineUnreachable, OmError
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, Host, kill
 from tests.chaos.plan import HALVES, Fault, Plan
+from tests.support.waiting import until
 
 COUNTED = signal.SIGRTMIN + 5
 SETTLE_S = 60.0
@@ -749,11 +750,7 @@ class Run:
         return next((job for job in view.jobs if job.name == self.name and job.id == (self.job or job.id)), None)
 
     async def _until(self, true: Any, seconds: float, text: str) -> None:
-        deadline = time.monotonic() + seconds
-        while not true():
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"{text}: {self._read('err').decode(errors='replace')}")
-            await asyncio.sleep(0.05)
+        await until(true, seconds, lambda: f"{text}: {self._read('err').decode(errors='replace')}")
 
 
 def is_end(seen: bytes, said: bytes, again: bool) -> bool:

@@ -19,7 +19,7 @@ from omcore.shim import lease
 from omcore.types import CheckpointPolicy, JobState, NodeState, Resources, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, end_on_sigterm, kill
 from tests.chaos.lists import ONE_WAY, tasks_of
-from tests.chaos.power import until
+from tests.support.waiting import until
 
 TASKS, WAIT_S, SILENT_S = 200, 180, 20
 HOME, MARK = "node1", "work-"
@@ -120,7 +120,7 @@ class Night:
         finally:
             self.judge.stop()
         assert not self.judge.doubles, (self.judge.doubles, self.story)
-        await until("no pod is left", lambda: not any(map(self.lab.watch().shims, self.lab.hosts)))
+        await until(lambda: not any(map(self.lab.watch().shims, self.lab.hosts)), WAIT_S, "no pod is left")
         return f"{', '.join(self.story)}; {again} tasks ran again"
 
     async def load(self, victim):
@@ -134,7 +134,7 @@ class Night:
             if next(one for one in (await client.snapshot()).jobs if one.id == job).node != victim.number:
                 await client.migrate(job, victim.name)
             await client.checkpoint(job)
-        await until("a task runs there", (self.work / f"on-{victim.name}").exists, WAIT_S)
+        await until((self.work / f"on-{victim.name}").exists, WAIT_S, "a task runs there")
 
     async def _all_up(self):
         def all_up(view):
@@ -156,7 +156,7 @@ class Night:
             jobs = {one for one in held if "job" in one}
             return jobs <= seen and seen - jobs
 
-        await until(f"the work of {victim.name} restarts", both, WAIT_S)
+        await until(both, WAIT_S, f"the work of {victim.name} restarts")
         return seen
 
     async def _strike(self, victim, fault):
@@ -176,7 +176,7 @@ class Night:
             victim.split("10.77.0.0/24", ONE_WAY.get(fault, ("input", "output")))
             replaced = await self._runs_elsewhere(victim, held)
             victim.split("")
-        await until("the old copies are killed", lambda: not replaced & self.held(victim), WAIT_S)
+        await until(lambda: not replaced & self.held(victim), WAIT_S, "the old copies are killed")
         (self.work / f"hold-{victim.name}").unlink()
 
     async def _home_is_away(self, victim):
@@ -185,7 +185,7 @@ class Night:
         self.home.link(False)
         await asyncio.sleep(SILENT_S + 5)
         size = away[0].stat().st_size
-        await until("the job runs on without its home", lambda: away[0].stat().st_size > size, 5)
+        await until(lambda: away[0].stat().st_size > size, 5, "the job runs on without its home")
         self.home.link(True)
 
     async def _compare(self):
@@ -220,7 +220,7 @@ class Night:
             for path in victim.root.glob(f"{ROOT[1:]}/run/omview/**/pod.lock"):
                 with path.open("r+b") as lock:
                     lease.write_deadline(lock.fileno(), lease.FOREVER)
-            await until("the judge sees two copies", lambda: self.judge.doubles, WAIT_S)
+            await until(lambda: self.judge.doubles, WAIT_S, "the judge sees two copies")
         finally:
             self.judge.stop()
 

@@ -27,6 +27,7 @@ from omcore.errors import ConfigError, PeerUnreachable
 from omcore.keys.keys import generate_node_key
 from omcore.keys.provision import provision
 from omcore.types import ClusterView, NodeId, NodeState
+from tests.support.waiting import first_of
 
 pytestmark = [pytest.mark.io, pytest.mark.slow]
 
@@ -245,11 +246,8 @@ async def room() -> AsyncIterator[Room]:
 
 
 async def until(node: Node, true: Callable[[ClusterView], bool]) -> ClusterView:
-    async with asyncio.timeout(40), await connect(node.places.socket) as client:
-        async for view in client.snapshots():
-            if true(view):
-                return view
-    raise AssertionError("the engine stopped telling")
+    async with await connect(node.places.socket) as client:
+        return await first_of(client.snapshots(), true)
 
 
 def all_up(names: set[str]) -> Callable[[ClusterView], bool]:

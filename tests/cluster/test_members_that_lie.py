@@ -14,7 +14,8 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol import messages
 from omcore.protocol.codec import pack
 from omcore.types import JobId, NodeId
-from tests.support.engines.kit import Engine, attached, ended, heard, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, heard, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -13,8 +13,9 @@ from omcore.errors import NEEDS_UPDATE, NotTrusted, PeerUnreachable, Refused
 from omcore.protocol import messages
 from omcore.protocol.codec import PROTO
 from omcore.types import Actor, JobId, JobState, MoveChoice, NodeState, Resources, replace
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.queuekit import GATE, lines, queue, runs, submit, tasks, wait, waits
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs")]
 OLD, OLD_TEXT, STEP = "0.0.9+abc", r"birch needs an update from omview 0\.0\.9 to ", "Run on ash: omview add birch"

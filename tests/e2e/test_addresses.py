@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import time
 from collections.abc import Iterator
 
 import pytest
 
 from tests.e2e.refusalkit import refused
-from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
+from tests.support.lab.cluster import Cluster, counted, finish
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -114,9 +114,7 @@ def traces(cluster: Cluster, node: str) -> str:
 
 def await_nothing(cluster: Cluster, node: str) -> None:
     """The last of it goes a moment after the move is told."""
-    deadline = time.monotonic() + SECONDS
-    while (left := traces(cluster, node)) != NOTHING:
-        assert time.monotonic() < deadline, left
+    wait_for(lambda: traces(cluster, node) == NOTHING, complaint=lambda: traces(cluster, node))
 
 
 def test_a_connection_to_the_outside_survives_every_hop(cluster: Cluster, server: Server) -> None:

@@ -7,7 +7,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -42,9 +42,10 @@ class Tmux:
 
     def gone(self, pattern: str) -> None:
         """Look until the pattern is on the screen no more."""
-        deadline = time.monotonic() + SECONDS
-        while re.search(pattern, seen := self.screen()):
-            assert time.monotonic() < deadline, f"{pattern!r} is still on:\n{seen}"
+        wait_for(
+            lambda: not re.search(pattern, self.screen()),
+            complaint=lambda: f"{pattern!r} is still on:\n{self.screen()}",
+        )
 
     def keys(self, *keys: str) -> None:
         """Press keys, by their tmux names."""
@@ -56,10 +57,10 @@ class Tmux:
 
     def wait(self, pattern: str) -> str:
         """Look until the pattern is on the screen."""
-        deadline = time.monotonic() + SECONDS
-        while not re.search(pattern, seen := self.screen()):
-            assert time.monotonic() < deadline, f"{pattern!r} is not on:\n{seen}"
-        return seen
+        found = wait_for(
+            lambda: re.search(pattern, self.screen()), complaint=lambda: f"{pattern!r} is not on:\n{self.screen()}"
+        )
+        return found.string
 
     def ended(self) -> int:
         """Wait until the program has ended; its exit status."""

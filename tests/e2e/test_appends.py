@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -45,10 +45,10 @@ def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shar
     line = f"echo up; until test -e {gates}.go; do sleep 0.1; done; echo task >>/tmp/{name}; echo wrote"
     line += f"; until test -e {gates}.end; do sleep 0.1; done"
     typed(f"echo '{line}' | omview run -d --on node1 --name {name} --each -")
-    eventually(lambda: "up" in typed(f"omview logs {name}.1").stdout)
+    wait_for(lambda: "up" in typed(f"omview logs {name}.1").stdout)
     move = f"omview migrate --files check {name}.1 node2"
     assert typed(f"{move} && echo home >>/tmp/{name} && touch {gates}.go").returncode == 0
-    eventually(lambda: "wrote" in typed(f"omview logs {name}.1").stdout)
+    wait_for(lambda: "wrote" in typed(f"omview logs {name}.1").stdout)
     done = typed(f"omview migrate {name}.1 home; " * returns + f"touch {gates}.end; omview wait {name}")
     assert done.returncode == 1
     assert f"task 1: /tmp/{name} is here too" in " ".join(done.stderr.split())
@@ -65,7 +65,7 @@ def test_a_job_does_not_leave_a_log_that_another_has_open_unasked(typed):
     typed("echo 'exec 3>>common; echo up; exec sleep 600' >writes")
     for name in ("first", "second"):
         typed(f"omview run -d --name {name} -- sh writes")
-        eventually(lambda name=name: "up" in typed(f"omview logs {name}").stdout)
+        wait_for(lambda name=name: "up" in typed(f"omview logs {name}").stdout)
     assert "overwrite each other's lines" in " ".join(typed("omview migrate first node2").stderr.split())
     assert typed("omview kill second; omview wait second; omview migrate first node2").returncode == 0
     typed("omview kill first")

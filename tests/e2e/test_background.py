@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.support.lab.cluster import Screen
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -50,7 +50,7 @@ def test_run_returns_with_the_first_status_and_the_rest_moves_and_keeps_its_outp
 def test_the_next_stage_finds_the_whole_archive(cluster, place):
     assert run(cluster, place, "packs", f"({GATE}; seq 50000) | gzip >frames.gz &", "-d").wait(60) == 0
     assert run(cluster, place, "counts", "zcat frames.gz | wc -l >count", "-d", "--after", "packs").wait(60) == 0
-    eventually(lambda: "in the background" in cluster.jobs()["packs"]["note"])
+    wait_for(lambda: "in the background" in cluster.jobs()["packs"]["note"])
     (place / "go").touch()
     assert cluster.omview("node1", "wait", "counts").returncode == 0
     assert (place / "count").read_text() == "50000\n"
@@ -73,7 +73,7 @@ def test_the_rest_reads_its_input_and_writes_its_file(cluster, place):
     job.stdin.write(b"late\n")
     job.stdin.close()
     assert job.stderr.read() == b""
-    eventually(lambda: (place / "out").read_bytes() == b"first\nLATE\n")
+    wait_for(lambda: (place / "out").read_bytes() == b"first\nLATE\n")
 
 
 def test_the_shell_gets_its_terminal_back_and_shows_the_late_output(cluster, place):
@@ -98,12 +98,12 @@ def test_a_daemon_lives_on_delays_nothing_and_is_named_by_a_drain(cluster, place
     def daemons():
         return json.loads(cluster.omview("node1", "drain", node, "--dry-run", "--json").stdout)["daemons"]
 
-    eventually(daemons)
+    wait_for(daemons)
     assert f"daemon that a job has left ({daemons()[0]})" in cluster.omview("node1", "drain", node, "--dry-run").stdout
     (place / "go").touch()
-    eventually((place / "lived").exists)
-    eventually(lambda: not daemons())
-    eventually(lambda: not cluster.leftovers())
+    wait_for((place / "lived").exists)
+    wait_for(lambda: not daemons())
+    wait_for(lambda: not cluster.leftovers())
 
 
 def test_a_worker_with_a_session_of_its_own_keeps_its_output_and_moves(cluster, place):

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
 from tests.support.tiers import long_except
+from tests.support.waiting import wait_for
 from tools.machines.nfs_scenes import JOBS, WAYS
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
@@ -115,7 +115,7 @@ def test_a_job_sees_what_its_worker_changed(cached, place, how):
     part = f"job/{int(job.stdout.readline())}"
     cached.migrate(part, "node2")
     if how == "before_a_move":
-        eventually(Path(f"{place}-out/changed").exists)
+        wait_for(Path(f"{place}-out/changed").exists)
         cached.migrate(part, "node3")
     status, _, err = finish(job)
     assert (status, err) == (0, b""), err.decode()

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import os
 import re
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.lab.cluster import SECONDS, Cluster, Screen
+from tests.support.lab.cluster import Cluster, Screen
 from tests.support.lab.making import lab_of_three
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -29,9 +29,7 @@ class Shell:
         return (done.stdout + done.stderr).strip()
 
     def until(self, line: str, answer: str) -> None:
-        deadline = time.monotonic() + SECONDS
-        while (said := self(line, None)) != answer:
-            assert time.monotonic() < deadline, f"{line}: {said}"
+        wait_for(lambda: self(line, None) == answer, complaint=lambda: f"{line}: {self(line, None)}")
 
     def shows(self, command: str, *patterns: str) -> None:
         screen = Screen(self.cluster.words("node1", *f"/tmp/old/{command}".split()), 40, 140)

@@ -9,7 +9,7 @@ import pytest
 
 from omcore.host.linux.proc import CROWD_GROUP
 from omcore.setup import lab
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow, pytest.mark.long]
 OMVIEW = str(Path(sys.executable).with_name("omview"))

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.lab.cluster import run_lock
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -42,7 +42,7 @@ class Site:
         """Start a job that waits between two scripts."""
         script = f"{before}; echo ready; until test -e {self.shared}/go-{name}; do sleep 0.1; done; {after}"
         self.sh(f"omview run -d --name {name} {options} -- sh -c '{script}'", cwd=cwd)
-        eventually(lambda: "ready" in self.sh(f"omview logs {name}"))
+        wait_for(lambda: "ready" in self.sh(f"omview logs {name}"))
 
     def finish(self, name):
         (self.shared / f"go-{name}").touch()
@@ -259,7 +259,7 @@ def test_a_lost_job_restarts_on_another_node_with_its_home_s_files(site):
     site.waiting("saved", "exec 3>>journal; echo 1 >&3", "echo 2 >&3", "--on node2 --checkpoint 1h")
     site.sh("omview checkpoint saved; omview job saved only node3")
     site.sh("kill -KILL $(pgrep -x --ns $$ --nslist net omview-pod)", "node2")
-    eventually(lambda: site.cluster.jobs()["saved"]["node"] == "node3")
+    wait_for(lambda: site.cluster.jobs()["saved"]["node"] == "node3")
     site.finish("saved")
     assert site.sh("cat journal") == "1\n2\n"
 
@@ -305,7 +305,7 @@ def test_a_job_that_has_touched_nothing_at_home_is_taken_over_and_ends_without_i
     site.waiting("bound", f"echo x >{site.disk}/bound", "true", "--on node2", site.shared)
     site.cluster.doors.pop("node1").close()
     subprocess.run([sys.executable, "-m", "omview", "lab", "off", "--name", site.cluster.name, "node1"], check=True)
-    eventually(lambda: site.cluster.omview("node2", "resolve", "free", "takeover", "--yes").returncode == 0)
+    wait_for(lambda: site.cluster.omview("node2", "resolve", "free", "takeover", "--yes").returncode == 0)
     assert "works on the files" in site.cluster.omview("node2", "resolve", "bound", "takeover", "--yes").stderr
     (site.shared / "go-free").touch()
     site.sh("omview wait free", "node2")

@@ -9,7 +9,7 @@ import pytest
 from tests.support.adoptkit import may_adopt
 from tests.support.lab.cluster import OMVIEW, Screen
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -40,7 +40,7 @@ class Node:
         """Type a line into a new pane, and return the PID of its shell."""
         self.sh(f"setsid -w {TMUX} new -d -s {name} 'exec bash --norc' </dev/null >/dev/null 2>&1")
         self.sh(f"{TMUX} send -t {name} 'touch {name}.up; {line}' Enter")
-        eventually((self.place / f"{name}.up").exists)
+        wait_for((self.place / f"{name}.up").exists)
         return int(self.sh(f"{TMUX} display -p -t {name} '#{{pane_pid}}'"))
 
     def read(self, name):
@@ -63,7 +63,7 @@ def own_cluster(shared):
 @pytest.fixture
 def node(own_cluster):
     (place := own_cluster.shared / f"panes-{os.urandom(4).hex()}").mkdir()
-    eventually(lambda: own_cluster.omview("node3", "nodes", "--json").stdout.count('"up"') == 3)
+    wait_for(lambda: own_cluster.omview("node3", "nodes", "--json").stdout.count('"up"') == 3)
     yield Node(own_cluster, place)
     own_cluster.on("node1", "sh", "-c", f"{TMUX} kill-server")
     own_cluster.end_jobs()
@@ -74,7 +74,7 @@ def node(own_cluster):
 def test_a_loop_of_pipelines_outlives_the_reboot(node, how):
     shell = node.pane("busy", LOOP)
     node.pane("idle", "true")
-    eventually(lambda: node.read("log") == "begun 1")
+    wait_for(lambda: node.read("log") == "begun 1")
     plan = node.drain("--adopt", "--strict", "--dry-run")
     assert (plan.returncode, plan.stdout.count("would adopt"), node.cluster.living()) == (0, 1, []), plan.stdout
     assert f"would adopt  bash {shell}" in plan.stdout
@@ -84,14 +84,14 @@ def test_a_loop_of_pipelines_outlives_the_reboot(node, how):
     (job,) = node.cluster.living()
     if how == "hang-ups":
         node.sh(f"{TMUX} kill-server")
-        eventually(lambda: "lost its terminal" in node.sh("omview jobs"))
+        wait_for(lambda: "lost its terminal" in node.sh("omview jobs"))
     node.switch_off()
     (node.place / "go").touch()
-    eventually(lambda: node.read("log") == "begun 1 ended 1 begun 2 ended 2 all")
+    wait_for(lambda: node.read("log") == "begun 1 ended 1 begun 2 ended 2 all")
 
     node.cluster.restart("node1")
     node.cluster.until("bash", state="running")
-    eventually(lambda: "To get it back, on node1: omview attach bash" in node.cluster.omview("node3", "jobs").stdout)
+    wait_for(lambda: "To get it back, on node1: omview attach bash" in node.cluster.omview("node3", "jobs").stdout)
     assert "To get it back: omview attach bash" in node.sh("omview undrain node1")
     window = Screen(node.cluster.words("node1", "omview", "attach", job))
     try:
@@ -115,7 +115,7 @@ def test_a_pane_that_cannot_move_keeps_its_pipeline_and_the_reboot_is_not_safe(n
     node.pane("other", "exec 3<>named")
     shell = node.pane("busy", "exec 3<>named; sh step.sh 1 3>&- | cat >log 3>&-")
     alone = node.pane("alone", "exec 3<>named; sh step.sh 2 >log2 3>&-; echo next")
-    eventually(lambda: (node.read("log"), node.read("log2")) == ("begun 1", "begun 2"))
+    wait_for(lambda: (node.read("log"), node.read("log2")) == ("begun 1", "begun 2"))
     done = node.drain("--adopt", "--strict")
     assert (done.returncode, "safe to reboot" in done.stdout) == (1, False)
     assert f"bash {shell} stays: bash {shell} is connected with" in done.stdout
@@ -130,7 +130,7 @@ def test_a_pipeline_without_its_shell_stays_and_one_that_follows_the_hint_moves(
     node.pane("idle", "true")
     node.pane("closed", f"{bare} {wrapped} until [ -s log -a -s log2 ]; do sleep 0.05; done; read; exit")
     node.sh(f"{TMUX} send -t closed Enter")
-    eventually(lambda: "closed" not in node.sh(f"{TMUX} ls"))
+    wait_for(lambda: "closed" not in node.sh(f"{TMUX} ls"))
     try:
         done = node.drain("--adopt", "--strict")
     finally:
@@ -138,7 +138,7 @@ def test_a_pipeline_without_its_shell_stays_and_one_that_follows_the_hint_moves(
     assert (done.returncode, "safe to reboot" in done.stdout) == (1, False), done.stdout
     assert done.stdout.count("Next time, start it as: nohup sh -c 'A | B' &") == 2, done.stdout
     assert "moved  sh -> node" in done.stdout
-    eventually(lambda: (node.read("log"), node.read("log2")) == ("begun 1 ended 1", "begun 2 ended 2"))
+    wait_for(lambda: (node.read("log"), node.read("log2")) == ("begun 1 ended 1", "begun 2 ended 2"))
 
 
 @pytest.mark.long
@@ -146,37 +146,37 @@ def test_quiet_work_without_a_terminal_and_a_loop_that_reads_keys_are_taken_alon
     quiet = "</dev/null >$n.log 2>&1"
     node.pane("closed", f"n=1; setsid sh step.sh $n {quiet}; n=2; sh step.sh $n {quiet} & disown; read; exit")
     node.pane("keys", "until [ -e go ]; do read -sn1 -t 2; done; echo ended >3.log")
-    eventually(lambda: (node.read("1.log"), node.read("2.log")) == ("begun 1", "begun 2"))
+    wait_for(lambda: (node.read("1.log"), node.read("2.log")) == ("begun 1", "begun 2"))
     node.sh(f"{TMUX} send -t closed Enter")
-    eventually(lambda: "closed" not in node.sh(f"{TMUX} ls"))
+    wait_for(lambda: "closed" not in node.sh(f"{TMUX} ls"))
     try:
         done = node.drain("--adopt", "--strict")
     finally:
         (node.place / "go").touch()
     assert (done.returncode, done.stdout.count("adopted  ")) == (0, 3), done.stdout + done.stderr
-    eventually(lambda: all("ended" in node.read(f"{n}.log") for n in (1, 2, 3)))
+    wait_for(lambda: all("ended" in node.read(f"{n}.log") for n in (1, 2, 3)))
 
 
 @pytest.mark.long
 def test_the_reboot_is_not_safe_until_a_line_that_was_typed_ahead_has_been_read(node):
     node.pane("busy", "sh step.sh 1 >log")
-    eventually(lambda: node.read("log") == "begun 1")
+    wait_for(lambda: node.read("log") == "begun 1")
     node.sh(f"{TMUX} send -t busy 'echo next >>log' Enter")
     done = node.drain("--adopt", "--strict")
     assert (done.returncode, "safe to reboot" in done.stdout) == (1, False), done.stdout
     assert "what was typed ahead waits in its terminal" in done.stdout
     (node.place / "go").touch()
-    eventually(lambda: node.read("log") == "begun 1 ended 1 next")
+    wait_for(lambda: node.read("log") == "begun 1 ended 1 next")
     assert "safe to reboot" in node.drain("--strict").stdout
 
 
 @pytest.mark.long
 def test_a_shell_moves_only_with_consent_and_never_by_its_own_command(node):
     shell = node.pane("own", "omview migrate $$ node2 --yes 2>said; (omview migrate $$ node2 --yes 2>again &)")
-    eventually(lambda: all("Ask from another terminal" in node.read(name) for name in ("said", "again")))
+    wait_for(lambda: all("Ask from another terminal" in node.read(name) for name in ("said", "again")))
     refused = node.cluster.omview("node1", "migrate", str(shell), "node2")
     assert (refused.returncode, node.cluster.living()) == (1, [])
     assert "The shell moves with all that runs in it" in refused.stderr
     assert "--yes" in refused.stderr
     node.sh(f"omview migrate {shell} node2 --yes; {TMUX} send -t own 'uname -n >where' Enter")
-    eventually(lambda: node.read("where") == "node2")
+    wait_for(lambda: node.read("where") == "node2")

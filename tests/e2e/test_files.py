@@ -12,6 +12,7 @@ from omcore.host.criu import find_criu
 from tests.e2e.filekit import PLACE, ended, moved, reader
 from tests.e2e.refusalkit import refused
 from tests.support.lab.cluster import Cluster, counted, finish
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -93,11 +94,13 @@ exit 9
 """
 
 
-def wait_for(cluster: Cluster, job: str, *words: str) -> None:
+def await_output(cluster: Cluster, job: str, *words: str) -> None:
     """Until its output has the words."""
-    deadline = time.monotonic() + 60
-    while not all(word in (said := cluster.omview("node1", "logs", job).stdout) for word in words):
-        assert time.monotonic() < deadline, said
+
+    def output() -> str:
+        return cluster.omview("node1", "logs", job).stdout
+
+    wait_for(lambda: all(map(output().__contains__, words)), complaint=output)
 
 
 def test_home_s_files_are_the_guest_s_wherever_it_is(cluster: Cluster, served: str) -> None:
@@ -116,7 +119,7 @@ def test_home_s_files_are_the_guest_s_wherever_it_is(cluster: Cluster, served: s
         cluster.on("node1", "sh", "-c", f"echo note{number} >{PLACE}/note")
         job.stdin.write(f"word{number}\n".encode())
         job.stdin.flush()
-        wait_for(cluster, "rooted", f"word{number} note{number} note{number}")
+        await_output(cluster, "rooted", f"word{number} note{number} note{number}")
         log = cluster.on("node1", "cat", f"{PLACE}/log").stdout
         assert log == "".join(f"{n + 1}\n" for n in range(number + 1))
         assert cluster.on("node2", "test", "-e", PLACE).returncode == 1
@@ -170,9 +173,11 @@ def test_while_home_cannot_be_reached_its_files_wait(cluster: Cluster, served: s
 
 def helpers_end(cluster: Cluster, node: str) -> None:
     """What has served home's files goes by itself.  A view stays for a minute, for the next job."""
-    deadline = time.monotonic() + 30
-    while left := cluster.on(node, "sh", "-c", "pgrep -ax --ns $$ --nslist net omview-files").stdout:
-        assert time.monotonic() < deadline, left
+
+    def left() -> str:
+        return cluster.on(node, "sh", "-c", "pgrep -ax --ns $$ --nslist net omview-files").stdout
+
+    wait_for(lambda: not left(), complaint=left)
 
 
 def finish_with(job: subprocess.Popen[bytes]) -> int:

@@ -27,9 +27,10 @@ from tests.support import covering
 from tests.support.addkit import MARKS, PRIVSEP, SSHD
 from tests.support.common_python import NEEDS_COMMON_PYTHON
 from tests.support.debian_mirror import gpg, publish
-from tests.support.sshkit import _wait_for
+from tests.support.sshkit import is_listening
 from tests.support.transcript import BASHRC, Terminal, steps
 from tests.support.userkit import OPEN_FUSE
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.long,
@@ -105,7 +106,7 @@ def start(top, host, number, stack):
     server = stack.enter_context(subprocess.Popen(words, cwd=top, stdout=subprocess.PIPE))
     stack.callback(server.communicate)
     stack.callback(server.kill)
-    _wait_for(port)
+    wait_for(lambda: is_listening(port))
     return f"Host {host}\nPort {port}\n"
 
 

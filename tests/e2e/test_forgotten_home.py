@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.lab.cluster import OMVIEW
 from tests.support.lab.making import lab_of_three
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab, pytest.mark.long]
 

@@ -9,8 +9,7 @@ import pytest
 from omcore.engine.launch import ALL_ENDS
 from tests.support.lab.home_site import STATE, WRITER, Site
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -38,12 +37,12 @@ def test_a_node_has_a_grant_only_while_it_has_the_job(site):
     site.away("granted")
     for node in ("node3", "node2"):
         site.cluster.migrate("granted", node)
-        eventually(lambda: site.granted() == ["granted"])
+        wait_for(lambda: site.granted() == ["granted"])
     site.cluster.migrate("granted", "home")
-    eventually(lambda: site.granted() == [])
+    wait_for(lambda: site.granted() == [])
     site.cluster.migrate("granted", "node2")
     site.finishes("granted")
-    eventually(lambda: site.granted() == [] and not site.pids("omview-files", "node1"))
+    wait_for(lambda: site.granted() == [] and not site.pids("omview-files", "node1"))
 
 
 @pytest.mark.long
@@ -52,10 +51,10 @@ def test_a_move_that_outlives_its_engine_leaves_one_grant(site):
     shim = site.sh(f"ps -o ppid= -p {site.cluster.jobs('node2')['interrupted']['pid']}", "node2").strip()
     site.sh(f"kill -STOP {shim}", "node2")
     site.sh("omview migrate interrupted node3 >/dev/null 2>&1 </dev/null &")
-    eventually(lambda: len(site.granted()) == 2)
+    wait_for(lambda: len(site.granted()) == 2)
     site.cluster.restart("node1")
     site.sh(f"kill -CONT {shim}", "node2")
-    eventually(lambda: site.granted() == ["interrupted"])
+    wait_for(lambda: site.granted() == ["interrupted"])
     site.finishes("interrupted")
 
 
@@ -65,14 +64,14 @@ def test_the_jobs_of_a_dead_view_are_lost(site):
     site.cluster.until("viewless", state="running")
     site.signal("KILL", "omview-view", "node2")
     assert "the service for its home's files has ended" in site.cluster.until("viewless", state="lost")["note"]
-    eventually(lambda: site.granted() == [] and not site.pids("sleep", "node2"))
+    wait_for(lambda: site.granted() == [] and not site.pids("sleep", "node2"))
 
 
 @pytest.mark.long
 def test_a_task_that_its_view_has_lost_runs_again(site):
     site.task("requeued", "echo run >>$0; exec sleep 600")
     site.signal("KILL", "omview-view", "node2")
-    eventually(lambda: site.sh("cat requeued") == "run\nrun\n")
+    wait_for(lambda: site.sh("cat requeued") == "run\nrun\n")
 
 
 @pytest.mark.long
@@ -115,7 +114,7 @@ def test_a_job_continues_after_an_orderly_reboot_of_its_home(site):
     mounts = f"cut -d' ' -f1,5 /proc/{site.cluster.jobs('node2')['survivor']['pid']}/mountinfo"
     before = site.sh(mounts, "node2").splitlines()
     site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
-    eventually(lambda: not site.cluster.engine("node1"))
+    wait_for(lambda: not site.cluster.engine("node1"))
     assert not site.pids("omview-files", "node1")
     site.switch_off("node1")
     assert "for the files of its home" in site.cluster.until("survivor", "node2", state="stalled")["note"]
@@ -138,7 +137,7 @@ def test_a_job_is_lost_if_a_crash_of_its_home_may_have_undone_its_write(site):
     site.boot("node1")
     for name in ("unsynced", "left"):
         assert "its home has crashed" in site.cluster.until(name, state="lost")["note"]
-    eventually(lambda: site.granted() == [])
+    wait_for(lambda: site.granted() == [])
 
 
 @pytest.mark.long
@@ -153,7 +152,7 @@ def test_a_paused_node_cannot_write_once_its_job_is_lost(site):
         site.sh("echo restarted >fenced")
         site.switch_off("node1")
         site.cluster.restart("node1")
-    eventually(lambda: "given this copy of it up" in site.cluster.jobs()["fenced"]["note"])
+    wait_for(lambda: "given this copy of it up" in site.cluster.jobs()["fenced"]["note"])
     assert site.sh("cat fenced") == "restarted\n"
 
 
@@ -166,7 +165,7 @@ def test_a_checkpoint_resumes_without_the_late_writes_of_the_paused_copy(site):
         site.cluster.until("restored", state="doubt")
         site.sh("omview restore restored --yes")
         assert site.granted() == []
-    eventually(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
+    wait_for(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
     site.finishes("restored")
 
 
@@ -175,12 +174,12 @@ def test_a_task_that_waits_for_home_outlives_the_expiry_of_its_lease(site):
     site.task("expired", WRITER.replace("exec 3>>", "exec 3>"))
     with site.paused("node3"):
         site.switch_off("node1")
-        eventually(lambda: any("it is frozen" in (job["note"] or "") for job in site.cluster.jobs("node2").values()))
-        eventually(lambda: site.sh("grep -Els '^(State:.T|ShdPnd:.*40000$)' /proc/[0-9]*/status || true", "node2"))
+        wait_for(lambda: any("it is frozen" in (job["note"] or "") for job in site.cluster.jobs("node2").values()))
+        wait_for(lambda: site.sh("grep -Els '^(State:.T|ShdPnd:.*40000$)' /proc/[0-9]*/status || true", "node2"))
         site.cluster.restart("node1")
         site.writes("expired")
     # A task that starts before its witness is back has none until a renewal, and would wait for the user.
-    eventually(lambda: {node["state"] for node in json.loads(site.sh("omview nodes --json"))} == {"up"})
+    wait_for(lambda: {node["state"] for node in json.loads(site.sh("omview nodes --json"))} == {"up"})
     site.finishes("expired")
     assert [task["runs"] for task in json.loads(site.sh("omview tasks expired --json"))] == [1]
 
@@ -195,10 +194,10 @@ def test_a_task_that_has_restarted_gets_no_line_from_its_first_node(site):
         site.cluster.until("dropped", state="doubt")
         site.sh("omview resolve dropped drop --yes")
         assert "dropped" not in site.granted()
-        eventually(lambda: "node3" in site.sh("cat twice"))
+        wait_for(lambda: "node3" in site.sh("cat twice"))
     finally:
         site.sh("ip link set eth0 up", "node2")
-    eventually(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
+    wait_for(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
     site.sh("touch twice.stop; ! omview wait twice")
     (task,) = json.loads(site.sh("omview tasks twice --json; true"))
     assert ("it has added to" in task["note"], "old copy" in task["note"]) == (True, False)
@@ -207,7 +206,7 @@ def test_a_task_that_has_restarted_gets_no_line_from_its_first_node(site):
 
 
 def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_reboot_would_lose(site):
-    eventually(lambda: [node["state"] for node in json.loads(site.sh("omview nodes --json"))] == ["up"] * 3)
+    wait_for(lambda: [node["state"] for node in json.loads(site.sh("omview nodes --json"))] == ["up"] * 3)
     site.away("gone", IDLE)
     site.sh(f"omview run -d --name stayer --files home -- sh -c '{WRITER}' stayer")
     try:
@@ -220,10 +219,10 @@ def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_r
         for name, holds in (("locker", "flock 3"), ("unlinker", "rm $0.file")):
             script = f"exec 3>$0.file; {holds}; {IDLE}"
             site.sh(f"omview run -d --name {name} --files home --on node2 -- sh -c '{script}' {name}")
-            eventually(lambda name=name: site.sh(f"cat {name} || true"))
+            wait_for(lambda name=name: site.sh(f"cat {name} || true"))
         holds = "import os, signal; os.open('.', os.O_TMPFILE | os.O_RDWR); print('open', flush=True); signal.pause()"
         site.sh(f'omview run -d --name unnamed --files home --on node2 -- /usr/bin/python3 -c "{holds}"')
-        eventually(lambda: site.sh("omview logs unnamed"))
+        wait_for(lambda: site.sh("omview logs unnamed"))
         said = site.refusal("drain node1")
         assert "safe to reboot" not in said
         assert "node1 is not done: 3 jobs elsewhere need it" in said
@@ -243,9 +242,9 @@ def test_a_node_and_a_home_that_have_parted_keep_nothing_of_each_other(site):
     site.cluster.migrate("parted", "node3")
     assert site.sh(f"ls {STATE}/home-files", "node2")
     site.sh("omview leave --yes", "node2")
-    eventually(lambda: not site.sh(f"ls {STATE}/home-files", "node2"))
+    wait_for(lambda: not site.sh(f"ls {STATE}/home-files", "node2"))
     with site.paused("node3"):
         site.cluster.until("parted", state="doubt")
         site.sh("omview forget node3 --yes")
-        eventually(lambda: site.granted() == [])
+        wait_for(lambda: site.granted() == [])
     site.sh("omview kill -s KILL parted")

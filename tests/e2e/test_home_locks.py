@@ -13,7 +13,7 @@ from omcore.common import faults
 from tests.e2e.refusalkit import refused
 from tests.support.lab.cluster import OMVIEW
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -289,7 +289,7 @@ def test_a_job_that_is_restored_from_a_checkpoint_has_its_locks_again(expendable
     assert expendable.omview("node1", "checkpoint", job.name).returncode == 0
     assert rival() == ([], 0)
     subprocess.run([*OMVIEW, "lab", "off", "--name", expendable.name, "node2"], check=True)
-    eventually(lambda: expendable.jobs()[job.name]["state"] != "running")
+    wait_for(lambda: expendable.jobs()[job.name]["state"] != "running")
     restore = "node1", "restore", job.name, "--on", "node3", "--yes"
     refused(expendable.omview(*restore), "which the job had locked", "omview resolve JOB off NODE")
     assert expendable.omview("node1", "resolve", job.name, "off", "node2", "--yes").returncode == 0

@@ -10,7 +10,7 @@ import pytest
 
 from omcore.engine.launch import ALL_ENDS
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -125,11 +125,11 @@ base.close()
 """
     options = ("--detach", "--name", "restarts", "--files", "home", "--on", "node2", "--checkpoint", "1h")
     assert hosts.omview("node1", "run", *options, "--", sys.executable, "-ISc", program, str(place)).returncode == 0
-    eventually((place / "begun").exists)
+    wait_for((place / "begun").exists)
     taken = hosts.omview("node1", "checkpoint", "restarts")
     assert taken.returncode == 0, taken.stderr
     hosts.on("node2", "sh", "-c", "kill -KILL $(pgrep -x --ns $$ --nslist net omview-view)")
-    eventually(lambda: hosts.jobs()["restarts"]["node"] == "node1" and hosts.jobs()["restarts"]["state"] == "running")
+    wait_for(lambda: hosts.jobs()["restarts"]["node"] == "node1" and hosts.jobs()["restarts"]["state"] == "running")
     (hosts.shared / "go").touch()
     assert hosts.omview("node1", "wait", "restarts").returncode == 0
     with contextlib.closing(sqlite3.connect(place / "base")) as base:
@@ -141,7 +141,7 @@ def test_a_shutdown_saves_a_job_with_an_open_database(hosts):
     job = Job(hosts, "saved", "--on", "node3")
     job.do("base = sqlite3.connect('base', isolation_level=None); base.execute('create table t (x)')")
     hosts.on("node3", "kill", f"-{ALL_ENDS.value}", *hosts.engine("node3"))
-    eventually(lambda: not hosts.engine("node3"))
+    wait_for(lambda: not hosts.engine("node3"))
     job.do("base.execute('insert into t values (1)')")
     assert hosts.jobs()["saved"]["node"] != "node3"
     job.end()

@@ -10,8 +10,8 @@ from omcore.engine.launch import ALL_ENDS
 from tests.support.lab.cluster import finish
 from tests.support.lab.home_site import Site
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
 from tests.support.tiers import long_except
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -126,10 +126,10 @@ def test_a_file_without_a_name_gets_one_after_its_moves(site):
 def test_a_job_goes_on_writing_to_a_file_together_with_a_program_at_home(site):
     site.sh("(exec >>/tmp/log; until test -e log.go; do sleep 0.05; done; echo home) </dev/null >/dev/null 2>&1 &")
     site.sh("omview run -d --name log -- sh -c 'exec >>/tmp/log; echo job; exec sleep 600'")
-    eventually(lambda: site.sh("cat /tmp/log"))
+    wait_for(lambda: site.sh("cat /tmp/log"))
     assert "gets a separate copy" in site.refusal("migrate --files check log node2")
     site.sh("omview migrate log node2; touch log.go")
-    eventually(lambda: site.sh("cat /tmp/log") == "job\nhome\n")
+    wait_for(lambda: site.sh("cat /tmp/log") == "job\nhome\n")
 
 
 def test_a_job_that_leaves_a_drained_home_still_meets_the_programs_there(site):
@@ -139,7 +139,7 @@ def test_a_job_that_leaves_a_drained_home_still_meets_the_programs_there(site):
     site.sh("echo older >/tmp/older; echo first >/tmp/changes; omview run -d --no-tty --name meets -- sh shares")
     try:
         assert "safe to reboot" in site.sh("omview drain node1; touch step")
-        eventually(lambda: "held" in site.sh("omview logs meets"))
+        wait_for(lambda: "held" in site.sh("omview logs meets"))
         site.sh("! flock -n /tmp/counter true; rm /tmp/older; echo second >/tmp/changes; echo newer >/tmp/newer")
         said = site.sh("touch step; omview wait meets >&2; omview logs meets; cat /tmp/made")
         assert said.split() == ["up", "older", "first", "held", "second", "newer", "deleted", "made"]
@@ -182,7 +182,7 @@ def reader(site, name, first):
     (site.disk / "reads.sh").write_text("cat /tmp/in/* $own")
     script = f"{first}; own=$(mktemp); echo own >$own; touch {name}.up; until test -e {name}.go; do sleep 0.05; done"
     site.sh(f"omview run -d --name {name} -- sh -c '{script}; . ./reads.sh'")
-    eventually((site.disk / f"{name}.up").exists)
+    wait_for((site.disk / f"{name}.up").exists)
 
 
 def reads_after_reboot(site, name, returns):
@@ -202,7 +202,7 @@ def test_named_pipes_that_it_makes_there_move_on_with_it(site):
     makes = "mkfifo /tmp/one /tmp/two; exec 3<>/tmp/one; touch later.made; until test -e later.end; do sleep 0.05; done"
     waiter(site, "later", "true", f"{makes}; {talks}")
     site.sh("touch later.go")
-    eventually((site.disk / "later.made").exists)
+    wait_for((site.disk / "later.made").exists)
     site.cluster.migrate("later", "node3")
     site.sh("mkfifo /tmp/foreign; ! omview run --on node2 -- cat /tmp/foreign")
     assert site.sh("touch later.end; omview wait later >&2; omview logs later") == "open\nclosed\n"
@@ -216,14 +216,14 @@ def test_a_named_pipe_that_it_has_deleted_there_moves_on_with_it(site):
 
 def shut_down(site):
     site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
-    eventually(lambda: not site.cluster.engine("node1"))
+    wait_for(lambda: not site.cluster.engine("node1"))
     site.switch_off("node1")
 
 
 def waiter(site, name, first, then):
     script = f"{first}; touch {name}.up; until test -e {name}.go; do sleep 0.05; done; {then}"
     site.sh(f"omview run -d --name {name} -- sh -c '{script}'")
-    eventually((site.disk / f"{name}.up").exists)
+    wait_for((site.disk / f"{name}.up").exists)
     site.cluster.migrate(name, "node2")
 
 
@@ -234,7 +234,7 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
     waiter(site, "names", "true", "wc -c </tmp/named")
     (go := site.disk / "holds.go").with_suffix(".py").write_text(HOLDS)
     site.sh(f"omview run -d --name holds -- {sys.executable} holds.py {go}")
-    eventually((site.disk / "holds.go.up").exists)
+    wait_for((site.disk / "holds.go.up").exists)
     site.cluster.migrate("holds", "node2")
     (site.disk / "needs.sh").write_text("cat /tmp/needed")
     waiter(site, "needs", "true", ". ./needs.sh")
@@ -243,7 +243,7 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
     site.sh(BOOTS[boot])
     site.boot("node1")
     site.sh("omview undrain node1; touch holds.go needs.go names.go")
-    eventually(lambda: not go.exists())
+    wait_for(lambda: not go.exists())
     assert site.sh("omview logs holds") == "closed Before after input /tmp/work True\nFalse\n"
     assert "it uses /tmp/needed, which a reboot" in site.cluster.until("needs", state="lost")["note"]
     assert site.sh("omview wait names >&2; omview logs names") == f"{70 << 20}\n"
@@ -259,11 +259,11 @@ def test_after_a_reboot_mappings_at_home_are_found_and_old_inode_numbers_end_wit
     shut_down(site)
     site.sh(f"{BOOTS['in memory']}; printf 0 >/tmp/early; printf 0 >/tmp/new")
     site.boot("node1")
-    eventually(lambda: site.sh("cat /tmp/kept || true"))
+    wait_for(lambda: site.sh("cat /tmp/kept || true"))
     (site.disk / "maps.py").write_text(MAPS)
     assert site.sh(f"{sys.executable} maps.py /tmp/kept /tmp/new") == "11 22 33 "
     site.sh("touch outlives.go; omview wait outlives")
-    eventually(lambda: not site.pids("omview-files", "node1"))
+    wait_for(lambda: not site.pids("omview-files", "node1"))
     numbers = "stat -c %i /tmp/kept /tmp/new"
     assert site.sh(f"omview run --on node2 -- {numbers}") == site.sh(numbers)
 
@@ -274,7 +274,7 @@ def test_after_a_crash_a_job_is_lost_when_it_uses_tmp(site):
     waiter(site, "does-not", "true", "true")
     waiter(site, "moves", "echo 1 >/tmp/own", "true")
     shut_down(site), site.cluster.restart("node1")  # puts their files on the disk: else the crash alone would lose them
-    eventually(lambda: site.cluster.omview("node1", "run", "--on", "node2", "--", "ls", "/tmp/own").returncode == 0)
+    wait_for(lambda: site.cluster.omview("node1", "run", "--on", "node2", "--", "ls", "/tmp/own").returncode == 0)
     site.switch_off("node1")
     site.sh(BOOTS["on a disk"])
     site.boot("node1")

@@ -8,7 +8,7 @@ import pytest
 from omcore.forwarding import fuse
 from tests.support.lab.cluster import OMVIEW
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -51,7 +51,7 @@ class Home:
     def step(self, name):
         """Let `STEPS` take a step, and return the node on which it has done so."""
         self.write(name, name)
-        eventually(lambda: f"{name} " in self("cat log 2>/dev/null; true"))
+        wait_for(lambda: f"{name} " in self("cat log 2>/dev/null; true"))
         return self("tail -1 log").split()[1]
 
 
@@ -101,7 +101,7 @@ def test_what_a_job_has_open_is_fetched_for_its_move(home):
     assert home.step("a") == "node1"
     home.cluster.migrate("holds", "node2")
     cached = "find /run/omview-lab/state -path '*/home-files/*' -type f -exec cat {} + | grep -ac unread-so-far"
-    eventually(lambda: int(home.cluster.on("node2", "sh", "-c", cached).stdout) > 200_000)
+    wait_for(lambda: int(home.cluster.on("node2", "sh", "-c", cached).stdout) > 200_000)
 
 
 def test_a_write_that_fails_late_fails_the_job_and_is_named(home):
@@ -188,7 +188,7 @@ print(*nodes, end="", file=open("nodes", "w"))
 def test_a_worker_and_its_job_see_the_files_that_were_written_before_each_message(home, start):
     home.write("pool.py", POOL)
     home(f"{RUN} -d --name pool --on {start} -- python3 pool.py")
-    eventually(lambda: home("cat pid 2>/dev/null; true"))
+    wait_for(lambda: home("cat pid 2>/dev/null; true"))
     home("omview migrate pool/$(cat pid) node3")
     assert home("touch go; omview wait pool >/dev/null || omview logs pool; cat nodes") == "node3\n"
 
@@ -214,6 +214,6 @@ def test_a_job_is_restarted_elsewhere_on_its_home_s_files(expendable):
     assert home.step("a") == "node2"
     home("omview checkpoint lasts")
     subprocess.run([*OMVIEW, "lab", "off", "--name", expendable.name, "node2"], check=True)
-    eventually(lambda: expendable.jobs()["lasts"]["state"] != "running")
+    wait_for(lambda: expendable.jobs()["lasts"]["state"] != "running")
     assert "It has moved to node3." in home("omview restore lasts --on node3 --yes 2>&1")
     assert home.step("b") == "node3"

@@ -11,7 +11,7 @@ import pytest
 
 from omcore.setup import lab
 from tests.support.lab.cluster import Cluster
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 from tools.bench.large import AS_CHILD, HOLDER
 from tools.bench.migrate import GIGABIT
 

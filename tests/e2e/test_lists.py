@@ -14,7 +14,7 @@ import pytest
 from omcore.setup.lab.cluster_plan import COMMANDS
 from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab]
 long = pytest.mark.long

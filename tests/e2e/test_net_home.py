@@ -12,7 +12,8 @@ import pytest
 
 from tests.e2e.refusalkit import refused
 from tests.support.lab.cluster import Screen
-from tests.support.lab.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, eventually, hear, say
+from tests.support.lab.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, hear, say
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -104,7 +105,7 @@ def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> Non
     assert omview("node1", "job", "web", "port", "[::]:8082:80").returncode == 0
     assert scene.who("node1", "::1", 8082) == "fd6f:6d76:6965:7700::4"
     omview("node1", "kill", "web")
-    eventually(lambda: not scene.sh("node1", "ss -Hltn sport 8081; pgrep -f 'pass[t].* --fd' || true"))
+    wait_for(lambda: not scene.sh("node1", "ss -Hltn sport 8081; pgrep -f 'pass[t].* --fd' || true"))
 
 
 @pytest.mark.long
@@ -155,7 +156,7 @@ def test_a_home_with_routes_of_one_family_serves_both(scene: Scene, family: str)
     scene.sh("node1", "ip address add fd77::1/64 dev eth0 nodad", undo="ip address del fd77::1/64 dev eth0")
     assert ended_well(job).split() == ["up", "fd77::1"]
     scene.sh("node1", "ip route replace 10.77.0.0/24 dev eth0")
-    eventually(lambda: scene.cluster.omview("node1", "nodes", "--json").stdout.count('"up"') == 3)
+    wait_for(lambda: scene.cluster.omview("node1", "nodes", "--json").stdout.count('"up"') == 3)
 
 
 @pytest.mark.long
@@ -222,7 +223,7 @@ def test_the_settings_choose_the_net_and_limit_it(scene: Scene) -> None:
 @pytest.mark.long
 def test_a_job_without_traffic_has_no_passt_and_its_children_stay_with_it(scene: Scene) -> None:
     job = scene.job("family", "sh", "-c", "sleep 4711 & echo up; read go; kill $!")
-    eventually(lambda: not scene.sh("node1", "pgrep -f 'pass[t].* --fd' || true"))
+    wait_for(lambda: not scene.sh("node1", "pgrep -f 'pass[t].* --fd' || true"))
     child = scene.sh("node1", "pgrep -xf 'sleep 4711'").strip()
     refused(scene.cluster.omview("node1", "migrate", child, "node2"), "network of its own", "Move all of the job")
     scene.cluster.migrate("family", "node2")

@@ -13,20 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lab.netkit import (
-    GUEST,
-    HOME,
-    SERVER,
-    TOUR,
-    TRAFFIC,
-    Process,
-    Scene,
-    ended_well,
-    eventually,
-    hear,
-    say,
-)
+from tests.support.lab.netkit import GUEST, HOME, SERVER, TOUR, TRAFFIC, Process, Scene, ended_well, hear, say
 from tests.support.sshkit import SSHD
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -95,7 +84,7 @@ def tour_connected(scene: Scene, name: str, port: int) -> None:
     def callers() -> list[str]:
         return scene.sh("node3", f"ss -Htn state established sport {port}").split()[3::4]
 
-    eventually(callers)
+    wait_for(callers)
     before = callers()
     scene.tour(name)
     assert callers() == before
@@ -199,7 +188,7 @@ def test_ports_open_again_after_passt_or_the_relay_at_home_died(scene: Scene) ->
     scene.job("web", "--on", "node2", "--port", "8080:80", *TRAFFIC, "serve", "80")
     for pattern in ("bin/pass[t]", "homenet[.]relay"):
         scene.sh("node1", f"kill -9 {scene.sh('node1', f'pgrep -of {pattern}')}")
-        eventually(lambda: scene.who("node3", HOME, 8080) == SERVER)
+        wait_for(lambda: scene.who("node3", HOME, 8080) == SERVER)
 
 
 @pytest.mark.parametrize("option", ["--files=home", "--files=ship"])
@@ -218,5 +207,5 @@ def test_after_a_takeover_the_job_has_the_network_of_its_new_home(scene: Scene) 
     scene.callback(cluster.omview, "node2", "kill", "heir")
     scene.callback(cluster.restart, "node1")
     cluster.on("node1", "kill", "-9", *cluster.engine("node1"), scene.sh("node1", "pgrep -x omview-net").strip())
-    eventually(lambda: cluster.omview("node2", "resolve", "heir", "takeover", "--yes").returncode == 0)
-    eventually(lambda: GUEST in scene.sh("node2", f"cat {scene.place}/seen"))
+    wait_for(lambda: cluster.omview("node2", "resolve", "heir", "takeover", "--yes").returncode == 0)
+    wait_for(lambda: GUEST in scene.sh("node2", f"cat {scene.place}/seen"))

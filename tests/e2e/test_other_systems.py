@@ -11,7 +11,7 @@ import pytest
 from omcore.setup.lab.cluster_plan import HOST_ROOT
 from tests.support.lab.cluster import counted, finish
 from tests.support.lab.making import lab_of_three
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

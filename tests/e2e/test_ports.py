@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -13,9 +12,10 @@ from omcore.config import Config, move_ports, open_ports
 from omcore.host.linux.net.firewall import opening
 from tests.e2e.filekit import PLACE, ended, moved, reader
 from tests.e2e.refusalkit import refused
-from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
+from tests.support.lab.cluster import Cluster, counted, finish
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import HOME, SERVER, TRAFFIC, Scene, ended_well, hear, say
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -115,9 +115,7 @@ def test_a_node_that_nobody_can_dial_takes_part(cluster: Cluster, served: str, w
         peers = json.loads(cluster.omview("node1", "net", "--json").stdout)["peers"]
         return [peer["name"] for peer in peers if peer["one_way"]]
 
-    last = time.monotonic() + SECONDS
-    while one_way() != ["node2"]:
-        assert time.monotonic() < last
+    wait_for(lambda: one_way() == ["node2"])
     shipped = reader(cluster, "behind")
     moved(cluster, "behind", "node2", "--files", "ship")
     assert cluster.jobs()["behind"]["node"] == "node2"

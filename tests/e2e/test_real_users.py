@@ -16,7 +16,7 @@ from omcore.forwarding import fuse
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.lab.cluster import OMVIEW
 from tests.support.userkit import OPEN_FUSE
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,

@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
+from tests.support.waiting import wait_for
 from tests.support.workers.kit import needs_forwarding
-from tools.bench.lab import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.criu, needs_forwarding]
 

@@ -14,7 +14,7 @@ import pytest
 from tests.support.lab.all_users import shared_lab
 from tests.support.lab.cluster import OMVIEW, Screen, finish
 from tests.support.lab.making import lab_of_three
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow]
 seeks = pytest.mark.skipif(os.uname().machine != "x86_64", reason="seeks are trapped on x86-64 only")

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -41,4 +41,4 @@ def test_a_job_whose_program_was_replaced_resumes_and_moves_on(hosts, disk):
     for node in ("node2", "node3", "home", "node2"):
         assert json.loads(omview("migrate", disk, node, "--json"))["ok"]
     hosts.on("node1", "touch", f"{place}/stop")
-    eventually(lambda: hosts.on("node1", "cat", f"{place}/result").stdout == "old\n")
+    wait_for(lambda: hosts.on("node1", "cat", f"{place}/result").stdout == "old\n")

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.engines.kit import until
 from tests.support.lab.cluster import SECONDS, Cluster, Screen, finish
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]

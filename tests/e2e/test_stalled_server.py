@@ -16,6 +16,7 @@ from omcore.setup import lab
 from omcore.setup.lab.cluster_plan import HOST_ROOT
 from tests.support.lab.cluster import SECONDS, counted, finish
 from tests.support.lab.making import lab_of_three
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -44,10 +45,8 @@ def stall(homes):
     for one in servers:
         one.suspend()
     try:
-        until = time.monotonic() + SECONDS
-        while not all(map(is_stopped, servers)):  # other threads answer until the first has taken the signal
-            assert time.monotonic() < until
-            time.sleep(0.01)
+        # other threads answer until the first has taken the signal
+        wait_for(lambda: all(map(is_stopped, servers)))
         yield
     finally:
         for one in servers:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.lab.cluster import Screen
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab, pytest.mark.long]
 SCRIPT = "for n in 1 2; do OMVIEW_STAY=1 sh -c 'while :; do :; done' & done; echo child $! runs; wait"
@@ -29,10 +29,10 @@ def test_the_terminal_and_the_commands_give_the_present_reason(cluster):
         said("node", "node3", "block", "on")  # the whole job may move, but not there
         said("node", "all", "balance", "on")
         for words in (["why", "pair"], ["why", f"pair/{pid}"], ["jobs"], ["can-move", f"pair/{pid}"]):
-            eventually(lambda words=words: "OMVIEW_STAY=1 is in its environment" in said(*words))
+            wait_for(lambda words=words: "OMVIEW_STAY=1 is in its environment" in said(*words))
         said("node", "all", "balance", "off")
         said("node", "node3", "block", "off")
-        eventually(lambda: not cluster.omview("node1", "migrate", f"pair/{pid}", "node3").returncode)
+        wait_for(lambda: not cluster.omview("node1", "migrate", f"pair/{pid}", "node3").returncode)
         assert f"pair/{pid} has left its job, and runs on node3" in said("why", "pair")
     finally:
         cluster.end_jobs()

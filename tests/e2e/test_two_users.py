@@ -13,7 +13,7 @@ from omcore.host.sensors.job_trees import FEW_JOBS
 from omcore.monitor.metrics import CONNECTIONS_PER_S
 from omcore.pods.control import guest_limits
 from tests.support.lab.all_users import shared_lab
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.long,

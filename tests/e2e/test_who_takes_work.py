@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.lab.home_site import Site
 from tests.support.lab.making import lab_of_three
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -36,7 +36,7 @@ def say(whole):
         assert done.returncode == status, done.stdout + done.stderr
         return " ".join((done.stdout + done.stderr).split())
 
-    eventually(lambda: "FUSE cannot be used there" in whole.omview("node1", "doctor").stdout)
+    wait_for(lambda: "FUSE cannot be used there" in whole.omview("node1", "doctor").stdout)
     yield run
     whole.end_jobs()
 
@@ -74,9 +74,9 @@ def test_the_queue_passes_by_a_node_that_cannot_have_the_files_and_says_so(say, 
 def test_it_is_passed_by_also_while_it_is_late(say, whole):
     assert "node3 is passed by" in say("echo true | omview run --each -")
     with Site(whole, whole.shared).paused("node3"):
-        eventually(lambda: state_of(whole, "node3") != "up")
+        wait_for(lambda: state_of(whole, "node3") != "up")
         assert "node3 is passed by" in say("echo true | omview run --each -")
-    eventually(lambda: state_of(whole, "node3") == "up")
+    wait_for(lambda: state_of(whole, "node3") == "up")
 
 
 def test_best_and_a_drain_pass_it_by_too(say, whole):
@@ -96,7 +96,7 @@ def test_can_move_and_why_say_whether_a_job_depends_on_its_home(say, whole):
     assert "home_files" in say("omview can-move bound --to node2")
     assert "On node2 it would use the files of node1" in say("omview why bound")
     whole.migrate("bound", "node2")
-    eventually(lambda: "It uses the files of node1, and pauses" in say("omview why bound"))
+    wait_for(lambda: "It uses the files of node1, and pauses" in say("omview why bound"))
     assert "It does not depend on node1 for files" in say("omview why free")
 
 
@@ -106,8 +106,8 @@ def test_balancing_moves_a_job_that_computes_and_leaves_one_that_makes_files(say
         say(f"omview run -d --name {name} --together -- sh -c '{script}' {name}")
     try:
         say("omview node node1 balance on")
-        eventually(lambda: "node2" in nodes(whole))
-        eventually(lambda: "mostly wait for its home's files" in say("omview why maker; omview decisions --json"))
+        wait_for(lambda: "node2" in nodes(whole))
+        wait_for(lambda: "mostly wait for its home's files" in say("omview why maker; omview decisions --json"))
         assert whole.jobs()["maker"]["moves"] == 0
         assert "node3" not in nodes(whole)
     finally:

@@ -21,9 +21,10 @@ from omcore.setup.local.criu.mirror import find_mirror
 from omcore.setup.local.criu.suite import Suite
 from tests.support import covering
 from tests.support.addkit import MARKS, PRIVSEP, SSHD
-from tests.support.sshkit import _wait_for
+from tests.support.sshkit import is_listening
 from tests.support.transcript import BASHRC, Terminal
 from tests.support.userkit import OPEN_FUSE
+from tests.support.waiting import wait_for
 from tools.setup.offline_wheel import offline_wheel
 
 pytestmark = [
@@ -146,7 +147,7 @@ def start(top, system, host, port, stack):
     server = stack.enter_context(subprocess.Popen(words, cwd=top, stdout=subprocess.PIPE))
     stack.callback(server.communicate)
     stack.callback(server.kill)
-    _wait_for(port)
+    wait_for(lambda: is_listening(port))
 
 
 def typed(terminal, line, status=0):

@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from tests.support.engines.kit import until
 from tests.support.lab.cluster import finish
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, PROGRAMS
 
 pytestmark = [*MARKS, pytest.mark.lab]

@@ -10,7 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -24,6 +24,7 @@ from omcore.errors import Refused
 from omcore.types import ClusterView, NodeState, ProcView
 from omview.cli.root import run_cli
 from tests.support import sshkit
+from tests.support.waiting import first_of
 
 pytestmark = pytest.mark.io
 
@@ -59,14 +60,6 @@ async def looking(monkeypatch: pytest.MonkeyPatch, *hosts: str) -> AsyncIterator
         await onlooker.close()
 
 
-async def until(client: SocketClient, true: Callable[[ClusterView], bool]) -> ClusterView:
-    async with asyncio.timeout(60):
-        async for view in client.snapshots():
-            if true(view):
-                return view
-    raise AssertionError("the views ended")
-
-
 def states(view: ClusterView) -> dict[str, NodeState]:
     return {node.name: node.state for node in view.nodes}
 
@@ -74,13 +67,13 @@ def states(view: ClusterView) -> dict[str, NodeState]:
 @pytest.mark.long
 async def test_one_that_is_off_holds_up_no_other(near: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with looking(monkeypatch, "ana@ash", "off", "odd", "rude") as client:
-        view = await until(client, lambda view: states(view)["ash"] is NodeState.UP)
+        view = await first_of(client.snapshots(), lambda view: states(view)["ash"] is NodeState.UP)
         ash, off, _, rude = view.nodes
         assert ash.sample.mem_total_bytes > ash.sample.mem_used_bytes > 0
         assert ash.sample.cores >= 1
         assert (ash.view_only, ash.can_guest) == (True, False)
         assert off.state is not NodeState.UP
-        view = await until(client, lambda view: states(view)["rude"] is NodeState.LOST)
+        view = await first_of(client.snapshots(), lambda view: states(view)["rude"] is NodeState.LOST)
         rude = view.nodes[3]
         assert "rude asks for a password, and nobody is there to type it" in rude.why_not
         assert "ssh-copy-id rude" in rude.why_not
@@ -94,11 +87,13 @@ async def test_a_cut_line_shows_and_the_machine_comes_back_by_itself(
 ) -> None:
     monkeypatch.setattr(machine, "AGAIN_S", (0.2, 0.4))
     async with looking(monkeypatch, "ash") as client:
-        await until(client, lambda view: states(view)["ash"] is NodeState.UP)
+        await first_of(client.snapshots(), lambda view: states(view)["ash"] is NodeState.UP)
         lists = client.processes()
         assert (await anext(lists)).full
         os.kill(int((near / "pids").read_text()), signal.SIGKILL)
-        view = await until(client, lambda view: [event.kind for event in view.events][:2] == ["back", "lost"])
+        view = await first_of(
+            client.snapshots(), lambda view: [event.kind for event in view.events][:2] == ["back", "lost"]
+        )
         assert view.events[1].text == "The connection to ash was cut"
         async with asyncio.timeout(60):
             while not (await anext(lists)).full:
@@ -193,7 +188,7 @@ async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monk
             async with asyncio.timeout(60):
                 await client.stdout.readuntil(b"logged-in")
             async with looking(monkeypatch, "there") as face:
-                await until(face, lambda view: states(view)["there"] is NodeState.UP)
+                await first_of(face.snapshots(), lambda view: states(view)["there"] is NodeState.UP)
                 async with asyncio.timeout(60):
                     while not (found := [one for one in (await face.sessions()).sessions if "1006.7" in one.front]):
                         pass
@@ -208,12 +203,12 @@ async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monk
                 assert [one.key for one in here] == [found[0].key]
                 # Who goes and who comes is told, and that only its outside is seen.
                 client.kill()
-                await until(face, lambda view: told_of_session(view, f"left, {found[0].tty}"))
+                await first_of(face.snapshots(), lambda view: told_of_session(view, f"left, {found[0].tty}"))
                 await client.wait()
                 client = await asyncio.create_subprocess_exec(
                     *server.words("sleep", "1006.8"), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
                 )
-                await until(face, lambda view: told_of_session(view, f"came from {origin}, pts/"))
+                await first_of(face.snapshots(), lambda view: told_of_session(view, f"came from {origin}, pts/"))
                 # Each terminal of this machine is a login, also those that other tests open meanwhile.
                 events = [event for event in (await face.sessions()).events if event.origin == origin]
                 assert [(event.node, event.opened) for event in events] == [(1, True), (1, False)]

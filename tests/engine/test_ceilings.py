@@ -25,8 +25,9 @@ from omview.cli.slurm.values import folded
 from omview.terminal.delivery import Deliveries
 from omview.terminal.input_feed import read_piece
 from tests.support.engines import parts
-from tests.support.engines.kit import WAIT_S, attached, heard, pair, spec, until
+from tests.support.engines.kit import attached, heard, pair, spec
 from tests.support.queuekit import GATE, batch, batch_rows, output, submit, wait
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu]
 NEVER_S = 3600.0

@@ -12,8 +12,9 @@ from omcore.capture.temp_files.home_search import DEPUTIES_SOCKET
 from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
 from omcore.moves.parts.deputy_listeners import UNANSWERED
 from omcore.moves.parts.tunnel import PAUSE_S, Tunnels
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.engines.parts import job
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

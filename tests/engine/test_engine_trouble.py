@@ -10,7 +10,8 @@ import pytest
 
 from omcore.common.paths import SHARED_MEMORY
 from omcore.protocol import messages, requests
-from tests.support.engines.kit import Engine, attached, ended, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,
@@ -21,7 +22,7 @@ pytestmark = [
 
 async def test_an_order_that_cannot_be_carried_out_does_not_make_the_engine_deaf(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
-    stream = ash.client.run(spec("sleep", "60", on="birch"))
+    stream = ash.client.run(spec("sleep", "infinity", on="birch"))
     job = await attached(stream)
     for nonsense in (
         messages.StreamSignal(job, 1, 1000),

@@ -17,8 +17,9 @@ from omcore.protocol import messages, requests
 from omcore.types import Pace, Resources, Step, replace
 from tests.support import queuekit
 from tests.support.engines import parts
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 HOLDS = "import os, time; memory = os.urandom(20 << 20); open('ready', 'w').close(); time.sleep(600)"

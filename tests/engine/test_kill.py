@@ -17,9 +17,10 @@ from omcore.types import ProcKey, replace
 from omview.cli.jobs import kill
 from tests.support import queuekit
 from tests.support.engines.faults import lost
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.pods.kit import CRIU
 from tests.support.queuekit import row, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 NOTES_SIGNALS = """

@@ -19,11 +19,12 @@ from omcore.protocol import requests
 from omcore.transfer.stream import ImageReceiver, ImageSender
 from omcore.types import replace
 from tests.support.adoptkit import may_adopt
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.pods.kit import CRIU
 from tests.support.scenes import orders
 from tests.support.scenes.orders import SCENES, Bug, World
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

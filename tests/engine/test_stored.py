@@ -14,7 +14,8 @@ from omcore.errors import ConfigError, OmError, UsageError
 from omcore.monitor.history import FILE, Figures, HistoryFile
 from omcore.types import JobId, JobState, replace
 from omview.saved_layouts import SavedLayouts, View
-from tests.support.engines.kit import Engine, attached, ended, meet, spec, until
+from tests.support.engines.kit import Engine, attached, ended, meet, spec
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

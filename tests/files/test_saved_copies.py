@@ -25,7 +25,8 @@ from omcore.protocol.messages import (
 )
 from omcore.transfer.stream import ImageReceiver, ImageSender, Ticket
 from omcore.types import HomeDoor, JobId, ShippedFile, replace
-from tests.support.engines.kit import Engine, meet, pair, spec, until
+from tests.support.engines.kit import Engine, meet, pair, spec
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

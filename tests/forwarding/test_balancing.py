@@ -15,7 +15,8 @@ from omcore.scheduling.driver import busy_processes, chatty_workers, child_check
 from omcore.types import Movable
 from tests.forwarding.kit import POOL
 from tests.support.engines.balancing import balanced
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, again_in_a_moment, job
 
 pytestmark = MARKS

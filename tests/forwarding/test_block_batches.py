@@ -11,7 +11,8 @@ from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.directory import BLOCK, GIVE, WANT
 from omcore.forwarding.memory.guest import WorkerPager
 from omcore.forwarding.worker_state import SharedMemory
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, again_in_a_moment, lines, sharing_job
 
 pytestmark = MARKS

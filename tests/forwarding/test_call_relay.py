@@ -11,7 +11,7 @@ import pytest
 from omcore.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
 from omcore.moves.parts.call_relay import CallRelay
 from omcore.runtime.cpu_shares import CpuShare
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,8 @@ from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
 from omcore.transfer.dial_direction import Way
 from omcore.types import JobState, Leaving, Pace
-from tests.support.engines.kit import meet, seen, until
+from tests.support.engines.kit import meet, seen
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, again_in_a_moment, break_a_line, job, pod_of
 
 pytestmark = MARKS

@@ -8,8 +8,9 @@ import pytest
 from omcore.moves.parts.leaver import Leaver
 from omcore.types import Movable
 from tests.forwarding.kit import POOL
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, job
 
 pytestmark = MARKS

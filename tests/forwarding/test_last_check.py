@@ -20,7 +20,8 @@ from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.child_checks import NOT_COUNTED
 from tests.forwarding.kit import POOL
 from tests.support.engines.balancing import balanced
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, job
 
 pytestmark = MARKS

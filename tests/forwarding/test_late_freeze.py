@@ -8,7 +8,8 @@ import pytest
 from omcore.errors import MigrationError
 from omcore.handoff.machine import Timer
 from omcore.pods.control.pod import Pod
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, job
 
 pytestmark = MARKS

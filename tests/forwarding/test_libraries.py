@@ -8,7 +8,8 @@ import pytest
 
 from omcore.errors import NotMovable
 from tests.support.debians_python import DEBIANS, needs
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, PROGRAMS, job
 
 pytestmark = [*MARKS, pytest.mark.long, pytest.mark.shares_engines]

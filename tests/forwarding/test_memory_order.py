@@ -4,7 +4,8 @@ import pytest
 
 from omcore.errors import NotMovable
 from omcore.forwarding.memory import pager, regions
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, build_in, job, pod_of, sharing_job
 
 pytestmark = [*MARKS, pytest.mark.long, pytest.mark.shares_engines]

@@ -6,8 +6,9 @@ import signal
 import pytest
 
 from tests.forwarding.kit import plainly, python
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, job, pod_of
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]

@@ -6,8 +6,9 @@ from omcore.adoption.balancer_rules import why_stays
 from omcore.scheduling.driver import busy_processes
 from tests.forwarding.kit import plainly, python
 from tests.support.engines.balancing import balanced
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, job
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]

@@ -11,7 +11,8 @@ from omcore.types import Check
 from tests.forwarding.kit import python
 from tests.support.debians_python import DEBIANS, needs
 from tests.support.engines.balancing import balanced
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, PROGRAMS, job
 
 pytestmark = MARKS

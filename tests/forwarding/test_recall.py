@@ -8,8 +8,9 @@ import pytest
 
 from omcore.errors import OmError
 from omcore.host.linux import ptrace
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, again_in_a_moment, job, plainly
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]

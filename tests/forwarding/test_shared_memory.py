@@ -14,7 +14,8 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, again_in_a_moment, break_a_line, lines, pod_of, sharing_job
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]

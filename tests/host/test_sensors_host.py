@@ -21,6 +21,7 @@ from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.node_limits import LAB_HOST, _cpu_limit, _memory_limit, detect
 from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import replace
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.io
 
@@ -56,9 +57,8 @@ def used_s(pid: int) -> float:
 
 def await_cpu(pid: int, more_s: float) -> None:
     """Until the process has used that much CPU: the event itself, on however busy a machine."""
-    until, goal = time.monotonic() + 60, used_s(pid) + more_s
-    while used_s(pid) < goal:
-        assert time.monotonic() < until
+    goal = used_s(pid) + more_s
+    wait_for(lambda: used_s(pid) >= goal)
 
 
 def test_waiting_for_memory_is_the_groups_own_or_the_machines_or_not_known(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from omcore.host.linux.proc import children, read_bytes, stat, tree
 from omcore.host.sensors.job_usage import JobMeter, tree_figures
 from omcore.host.sensors.process_scan import ProcessSensor
 from omcore.types import JobId, ProcKey, ProcView
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.io
 
@@ -55,22 +56,18 @@ def row(sensor: ProcessSensor, pid: int) -> ProcView:
 
 
 def await_cpu(pid: int, more_s: float) -> None:
-    until, goal = time.monotonic() + 60, None
-    while True:
+    def used_s() -> float:
         reading = stat(pid)
         assert reading is not None
-        used = (reading.utime + reading.stime) / os.sysconf("SC_CLK_TCK")
-        goal = goal or used + more_s
-        if used >= goal:
-            return
-        assert time.monotonic() < until
+        return (reading.utime + reading.stime) / os.sysconf("SC_CLK_TCK")
+
+    goal = used_s() + more_s
+    wait_for(lambda: used_s() >= goal)
 
 
 def await_state(pid: int, state: str) -> None:
     """ "": gone."""
-    until = time.monotonic() + 30
-    while (reading.state if (reading := stat(pid)) else "") != state:
-        assert time.monotonic() < until
+    wait_for(lambda: (reading.state if (reading := stat(pid)) else "") == state)
 
 
 def test_the_first_scan_gives_all_and_the_next_only_what_changed(start: Start) -> None:
@@ -130,9 +127,8 @@ def test_after_exec_the_command_is_read_again(start: Start) -> None:
     sensor.scan()
     with open(f"/proc/{pid}/fd/0", "wb", buffering=0) as keys:
         keys.write(b"\n")
-    until = time.monotonic() + 10
-    while not (read_bytes(f"/proc/{pid}/cmdline") or b"").startswith(b"sh"):  # the name is new before this is
-        assert time.monotonic() < until
+    # the name is new before this is
+    wait_for(lambda: (read_bytes(f"/proc/{pid}/cmdline") or b"").startswith(b"sh"))
     changed, gone = sensor.scan()
     view = next(view for view in changed if view.key.pid == pid)
     assert (view.name, view.command) == ("sh", "sh -c echo 2; read x")
@@ -236,9 +232,7 @@ def test_figures_of_a_tree(start: Start) -> None:
     for member in tree(pid):
         os.kill(member, signal.SIGSTOP)
 
-    until = time.monotonic() + 10
-    while (stopped := tree_figures(pid)) is None or stopped.state != "T":
-        assert time.monotonic() < until
+    wait_for(lambda: (figures := tree_figures(pid)) and figures.state == "T")
 
 
 def test_a_job_meter_keeps_percent_over_time(start: Start) -> None:

@@ -9,7 +9,8 @@ from omcore.errors import OmError, Refused
 from omcore.jobs import addresses
 from omcore.jobs.start import JobStarter
 from omcore.types import replace
-from tests.support.engines.kit import WAIT_S, attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow]
 FIRST, SECOND = "192.0.2.1", "192.0.2.2"

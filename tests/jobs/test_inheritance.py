@@ -11,9 +11,10 @@ import pytest
 
 from omcore.errors import NotMovable
 from omcore.protocol import messages
-from tests.support.engines.kit import WAIT_S, pair, until
+from tests.support.engines.kit import pair
 from tests.support.systemkit import ANA, in_own_world, omview, system_engines
 from tests.support.userkit import as_nobody
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

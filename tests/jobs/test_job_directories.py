@@ -11,7 +11,8 @@ import pytest
 from omcore.common.paths import SHARED_MEMORY, Paths, claimed_images
 from omcore.config import Config
 from omcore.protocol import requests
-from tests.support.engines.kit import Engine, attached, ended, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

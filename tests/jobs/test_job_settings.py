@@ -8,7 +8,8 @@ from omcore.errors import Refused, UsageError
 from omcore.protocol.requests import Migrate
 from omcore.types import JobWishes, RunSpec, replace
 from tests.support.engines.balancing import BUSY, balanced
-from tests.support.engines.kit import Engine, attached, meet, pair, seen, spec, until
+from tests.support.engines.kit import Engine, attached, meet, pair, seen, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

@@ -19,8 +19,9 @@ from omcore.types import replace
 from omview.cli import logs
 from omview.cli.connect import view_with
 from omview.cli.find import find_job
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import GATE, output, submit, tasks, wait
+from tests.support.waiting import until
 
 MIB = 1 << 20
 LAST = 700_000

@@ -13,7 +13,8 @@ from omcore.protocol import requests
 from omcore.runtime.control_socket import Channel
 from omcore.runtime.handlers import Caller
 from omcore.types import Actor, JobId
-from tests.support.engines.kit import Engine, attached, ended, spec, until
+from tests.support.engines.kit import Engine, attached, ended, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

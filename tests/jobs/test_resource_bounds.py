@@ -16,7 +16,7 @@ from omcore.setup.local.doctor import aside_lines
 from omcore.types import Account
 from omview.cli.classic import hpc_fuse
 from tests.support.systemkit import as_child
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 
 def test_a_sleeping_job_is_read_again_as_soon_as_it_forks(monkeypatch):

@@ -7,7 +7,8 @@ import pytest
 
 from omcore.engine.node import job_manager, node
 from omcore.host.sensors import job_trees
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

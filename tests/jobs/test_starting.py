@@ -18,8 +18,9 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.pods.control.pod import Pod
 from omcore.protocol import messages
 from omcore.types import JobState, replace
-from tests.support.engines.kit import Engine, attached, heard, pair, spec, until
+from tests.support.engines.kit import Engine, attached, heard, pair, spec
 from tests.support.queuekit import GATE, lines, output, submit, wait
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,
@@ -53,7 +54,7 @@ async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
 
     monkeypatch.setattr(CopyPods, "create", slow)
     asked = heard(birch, (messages.AskOwner, handoff.Probe), monkeypatch)
-    starting = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", on="birch"))))
+    starting = asyncio.create_task(attached(ash.client.run(spec("sleep", "infinity", on="birch"))))
     await until(lambda: birch.node.jobs.copies)
     (home,) = ash.node.jobs.homes.values()
     ash.node.post(birch.node.me, messages.AskOwner(home.id))
@@ -80,7 +81,7 @@ async def test_a_job_whose_start_is_not_answered_is_found_again(
             post(node, message)
 
     birch.node.context._post = lossy
-    stream = ash.client.run(replace(spec("sleep", "60", on="birch"), files="check"))  # it asks nothing before
+    stream = ash.client.run(replace(spec("sleep", "infinity", on="birch"), files="check"))  # it asks nothing before
     with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     birch.node.context._post = post
@@ -102,7 +103,7 @@ async def test_a_job_that_never_started_is_lost_not_there_for_ever(
             received(sender, message)
 
     monkeypatch.setattr(birch.node.calls, "received", lossy)
-    stream = ash.client.run(replace(spec("sleep", "60", on="birch"), files="check"))  # it asks nothing before
+    stream = ash.client.run(replace(spec("sleep", "infinity", on="birch"), files="check"))  # it asks nothing before
     with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     monkeypatch.setattr(birch.node.calls, "received", received)
@@ -157,7 +158,9 @@ async def test_a_job_starts_once_if_its_node_reboots_before_it_has_answered(ash,
             received(sender, message)
 
     ash.node.calls.received = network
-    run = asyncio.create_task(attached(ash.client.run(spec("sh", "-c", f"echo x >>{work}/log; sleep 60", on="birch"))))
+    run = asyncio.create_task(
+        attached(ash.client.run(spec("sh", "-c", f"echo x >>{work}/log; sleep infinity", on="birch")))
+    )
     await until(lambda: lines(work / "log"))
     (copy,) = birch.node.jobs.copies.values()
     monkeypatch.setattr(copy, "feed", lambda *_: None)  # an engine that goes down with its pod does not see that die
@@ -186,7 +189,7 @@ async def test_a_job_moves_although_its_shim_has_not_answered_the_start_yet(ash,
 
     monkeypatch.setattr(Pod, "start", answer_late)
     monkeypatch.setattr(LocalCopy, "started", examine)
-    run = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", detach=True))))
+    run = asyncio.create_task(attached(ash.client.run(spec("sleep", "infinity", detach=True))))
     await unanswered.wait()
     (job,) = ash.node.jobs.homes
     assert (await ash.client.migrate(job, "birch")).dest == "birch"

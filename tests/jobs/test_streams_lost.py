@@ -12,7 +12,8 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.jobs.home.home_streams import Terminal
 from omcore.protocol import messages, requests
 from omcore.types import NodeId
-from tests.support.engines.kit import Engine, attached, heard, pair, spec, until
+from tests.support.engines.kit import Engine, attached, heard, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -18,8 +18,9 @@ from omcore.protocol import requests
 from omcore.scheduling.queue import time_limits
 from omcore.types import JobId, JobState
 from tests.support.engines.faults import Reader, guest, lost
-from tests.support.engines.kit import Engine, attached, meet, pair, seen, spec, until
+from tests.support.engines.kit import Engine, attached, meet, pair, seen, spec
 from tests.support.queuekit import GATE
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -19,7 +19,8 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.types import JobState, JobView
 from tests.support.engines import kit as enginekit
 from tests.support.engines.faults import Reader, counting, deaf_to, guest, lost, state_at
-from tests.support.engines.kit import Engine, meet, pair, until
+from tests.support.engines.kit import Engine, meet, pair
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -14,8 +14,8 @@ from omcore.errors import NotMovable
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import rseq, yama
 from tests.support.adoptkit import Shell, asking, is_deputy
-from tests.support.engines.kit import until
 from tests.support.engines.service import Service, struck_at
+from tests.support.waiting import until
 
 SWITCH = Path("/run/ptrace_scope")
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(not SWITCH.exists(), reason="for make test-kernels")]

@@ -23,8 +23,8 @@ from omcore.host.linux.call_numbers import X86_64
 from tests.forwarding.kit import plainly, python
 from tests.support.engines.kit import meet
 from tests.support.userkit import as_nobody
+from tests.support.waiting import wait_for
 from tests.support.workers.kit import MARKS, job
-from tools.bench.lab import wait_for
 
 pytestmark = MARKS
 

@@ -6,7 +6,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 import uuid
 from pathlib import Path
 
@@ -18,7 +17,7 @@ from omcore.host.criu import find_criu
 from omcore.host.linux import kernel
 from omcore.setup import lab
 from tests.support.lab.cluster import OMVIEW, SECONDS, Cluster
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 SAVED = os.environ.get("OMVIEW_TEST_SAVED")
 """A directory that outlives the machine, for saved jobs that the other kernels must resume."""
@@ -100,11 +99,12 @@ def typed(two, *words, node="node1"):
 
 def lines(two, job, count):
     """Wait until the job has printed this many lines, and return them."""
-    deadline = time.monotonic() + SECONDS
-    while len(found := typed(two, "logs", job).splitlines()) < count:
-        assert time.monotonic() < deadline, found
-        time.sleep(0.2)
-    return found
+
+    def printed():
+        return typed(two, "logs", job).splitlines()
+
+    wait_for(lambda: len(printed()) >= count, SECONDS, printed)
+    return printed()
 
 
 def start(two, *command, options=()):

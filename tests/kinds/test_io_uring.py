@@ -12,9 +12,9 @@ from omcore.errors import CheckpointFailed
 from omcore.host.linux import io_uring, procfs
 from omcore.preflight.preflight import check_needs, examine, judge, needs_of
 from omcore.types import replace
-from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, home
 from tests.support.python_builds import WITH_CALLS
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(not CRIU or not io_uring.layout(), reason="no CRIU or no io_uring")]
 

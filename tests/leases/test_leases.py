@@ -14,8 +14,9 @@ from omcore.host.linux import procfs
 from omcore.leases import witness
 from omcore.shim import lease
 from omcore.types import CheckpointPolicy, replace
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import GATE, lines, row, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

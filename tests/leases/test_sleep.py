@@ -12,8 +12,9 @@ from jeepney.io.blocking import open_dbus_connection
 
 from omcore.host.linux import procfs
 from omcore.leases import sleep
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.queuekit import GATE, submit, wait
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu, pytest.mark.long, pytest.mark.skipif(not shutil.which("dbus-daemon"), reason="no bus")]
 

@@ -12,7 +12,7 @@ from jeepney.fds import FileDescriptor
 
 from omcore.leases import sleep
 from omcore.shim.lease import now_ns
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 
 class Bus:

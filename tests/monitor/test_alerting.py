@@ -12,7 +12,8 @@ from omcore.language.alert_rules import Watch
 from omcore.monitor.alerts import configured_rules
 from omcore.types import ClusterView, RuleView
 from tests.support.engines.balancing import BUSY, told
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

@@ -7,8 +7,9 @@ import pytest
 from omcore.errors import OmError
 from omcore.monitor import end_command
 from omcore.types import replace
-from tests.support.engines.kit import attached, ended, spec, until
+from tests.support.engines.kit import attached, ended, spec
 from tests.support.queuekit import GATE, runs, submit
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

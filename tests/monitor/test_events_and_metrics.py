@@ -39,8 +39,9 @@ from omcore.types import (
     replace,
 )
 from tests.support import demo
-from tests.support.engines.kit import Engine, attached, meet, spec, until
+from tests.support.engines.kit import Engine, attached, meet, spec
 from tests.support.gpukit import AMD, card
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

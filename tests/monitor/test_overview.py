@@ -2,8 +2,9 @@
 
 import pytest
 
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

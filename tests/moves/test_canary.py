@@ -12,9 +12,10 @@ import pytest
 from omcore.errors import CheckpointFailed, MigrationError, PodError, TransportError
 from omcore.pods.control.pod import Pod
 from omcore.transfer.stream import ImageReceiver, ImageSender
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
 from tests.support.pods.kit import CRIU
 from tests.support.trees import files_below
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

@@ -19,8 +19,9 @@ from omcore.pods.control.pod import Pod
 from omcore.protocol import frames, messages, requests
 from omcore.transfer.stream import ImageReceiver
 from tests.moves.kit import lives, until_state
-from tests.support.engines.kit import Engine, attached, ended, heard, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, heard, pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -12,9 +12,10 @@ from omcore.host.private_criu import settle, workshop
 from omcore.protocol import requests
 from omcore.setup.local import doctor_versions
 from tests.support.engines.balancing import BUSY, balanced
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.fake_criu import fake_prefix, fake_program
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -18,7 +18,8 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol import requests
 from omcore.types import JobState
 from tests.support.engines.faults import COUNT, Reader, counting, deaf_to, state_at
-from tests.support.engines.kit import Engine, attached, meet, pair, spec, until
+from tests.support.engines.kit import Engine, attached, meet, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

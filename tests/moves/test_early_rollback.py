@@ -21,8 +21,9 @@ from omcore.protocol import requests
 from omcore.transfer.stream import ImageSender
 from omcore.types import JobId, Step
 from tests.moves.kit import lives, until_state
-from tests.support.engines.kit import Engine, attached, ended, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,
@@ -37,7 +38,7 @@ async def test_a_job_that_is_killed_while_its_image_stream_begins_leaves_no_work
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await pair(ash, birch)
-    stream = ash.client.run(spec("sleep", "60"))
+    stream = ash.client.run(spec("sleep", "infinity"))
     job = await attached(stream)
     start, close, senders, may = ImageSender.start, ImageSender.close, [], asyncio.Event()
     ends: list[bool] = []

@@ -21,9 +21,10 @@ from omcore.protocol import requests
 from omcore.transfer.stream import ImageSender
 from omcore.types import JobId, replace
 from tests.support.engines.faults import Reader, counting, deaf_to, state_at
-from tests.support.engines.kit import Engine, pair, until
+from tests.support.engines.kit import Engine, pair
 from tests.support.engines.locking import locking, spoil_rehearsals, well
 from tests.support.scenes.proof import change_umask
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -14,8 +14,9 @@ from omcore.capture.file_locks import moments
 from omcore.errors import CheckpointFailed, MigrationError
 from omcore.pods.control.pod import Pod
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.engines.locking import locking, well
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow]
 

@@ -13,8 +13,9 @@ from omcore.moves.driver.waiting_moves import WaitingMoves
 from omcore.protocol import requests
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import JobId, NodeId, Pace, Step, replace
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

@@ -8,8 +8,9 @@ from omcore.errors import OTHER_FILES, MigrationError
 from omcore.pods.control.pod import Pod
 from omcore.protocol.requests import Migrate
 from omcore.types import Files
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.long, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

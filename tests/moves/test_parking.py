@@ -22,7 +22,8 @@ from omcore.protocol.requests import Attach
 from omcore.transfer.workers import Worker
 from omcore.types import JobId
 from tests.support.engines.faults import Reader, deaf_to, state_at
-from tests.support.engines.kit import Engine, attached, meet, pair, spec, until
+from tests.support.engines.kit import Engine, attached, meet, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

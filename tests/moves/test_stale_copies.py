@@ -9,7 +9,8 @@ import pytest
 from omcore.common.paths import SHARED_MEMORY
 from omcore.handoff.records import Duty, Epoch
 from omcore.types import NodeId, replace
-from tests.support.engines.kit import Engine, attached, ended, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

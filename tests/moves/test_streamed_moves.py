@@ -20,9 +20,10 @@ from omcore.shim.ahead import streamed
 from omcore.types import Pace, replace
 from tests.moves.restore_kit import after_each_restore
 from tests.support.engines.copy_ahead import CHURN, MIB, Job, there_and_back
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.pods.kit import CRIU
 from tests.support.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 PLAIN = Pace(ahead=False, verify=True)

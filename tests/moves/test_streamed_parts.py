@@ -15,7 +15,8 @@ from omcore.host.linux.proc import tree
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.moves.driver.preflight import Preflight
 from tests.moves.restore_kit import after_each_restore
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, again_in_a_moment, job
 
 pytestmark = [*MARKS, pytest.mark.io]

@@ -19,8 +19,9 @@ from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import is_alive
 from omcore.protocol import requests
 from tests.support.engines.faults import Reader, deaf_to, state_at
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.engines.locking import locking, well
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

@@ -20,7 +20,8 @@ from omview.cli.list_reader import DIFFERS
 from omview.cli.run_each import Each
 from omview.cli.run_queue import Rules
 from tests.support.engines.commands import each, run
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

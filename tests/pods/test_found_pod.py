@@ -9,8 +9,9 @@ from omcore.handoff.records import CopyState
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.protocol import requests
 from tests.moves.kit import until_state
-from tests.support.engines.kit import attached, ended, pair, spec, until
+from tests.support.engines.kit import attached, ended, pair, spec
 from tests.support.pods.kit import CRIU
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

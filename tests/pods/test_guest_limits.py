@@ -16,7 +16,8 @@ from omcore.handoff.records import FIRST
 from omcore.pods.control import guest_limits
 from omcore.types import JobId
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
+from tests.support.waiting import until
 
 TASKS, MEMORY = 40, 96 << 20
 

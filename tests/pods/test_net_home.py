@@ -21,9 +21,10 @@ from omcore.pods.home_network import connection
 from omcore.pods.home_network.requirements import find_passt, tun_checks
 from omcore.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
 from omcore.types import HomeDoor, JobId, RunSpec, replace
-from tests.support.engines.kit import WAIT_S, Engine, attached, pair, spec
+from tests.support.engines.kit import Engine, attached, pair, spec
 from tests.support.pods.kit import CRIU
 from tests.support.systemkit import ANA, BOB, as_user, in_own_world, system_engines
+from tests.support.waiting import WAIT_S
 
 pytestmark = [
     pytest.mark.io,

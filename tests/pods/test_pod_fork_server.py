@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodForkServer
 from omcore.types import RunSpec
 from tests.support.pods.kit import CRIU, LIMIT_S, Sink, home
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.io, pytest.mark.skipif(CRIU is None, reason="there is no CRIU")]
 SAY = RunSpec(
@@ -36,10 +36,7 @@ def parent(pid: int) -> int:
 
 def childless(pid: int) -> None:
     """Wait until it has none, not even dead ones."""
-    end = time.monotonic() + LIMIT_S
-    while Path(f"/proc/{pid}/task/{pid}/children").read_text():
-        assert time.monotonic() < end
-        time.sleep(0.01)
+    wait_for(lambda: not Path(f"/proc/{pid}/task/{pid}/children").read_text())
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may look into a shim")

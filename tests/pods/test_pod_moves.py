@@ -14,8 +14,8 @@ from omcore.errors import CheckpointFailed, ImageRefused, PodError
 from omcore.host.criu import Criu
 from omcore.pods.control.pod import Pod
 from omcore.protocol import frames
-from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, PYTHON, SYSTEM_V, WAIT_FOR_SIGNALS, Home, Job, Sink, home
+from tests.support.waiting import until, wait_for
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
@@ -54,7 +54,7 @@ async def test_criu_knows_the_kernel_before_a_job_stands_still() -> None:
     async with home() as here:
         await (await here.pod(Sink())).probe()
         known = (here.path / "kdat").stat().st_ino
-        job = await here.start(["sleep", "60"])
+        job = await here.start(["cat"])
         with pytest.raises(PodError, match="the pod is running"):
             await job.pod.probe()
         await job.pod.dump(here.images(), 20)
@@ -170,12 +170,16 @@ async def test_a_pipeline_of_bash_goes_on() -> None:
 
 async def test_a_sleep_goes_on_sleeping_in_four_hops_at_once() -> None:
     async with home() as here:
-        jobs = [await here.start(["sh", "-c", f"read x; sleep 4; exit {code}"]) for code in range(1, 5)]
+        jobs = [
+            await here.start(["sh", "-c", f"read x; sleep 1000; test $? = 137 && exit {code}"]) for code in range(1, 5)
+        ]
         spares = [await here.pod(job.sink) for job in jobs]
         for job in jobs:
             job.type(b"go\n")
             await until_child(job, "sleep")
         await asyncio.gather(*(job.move_to(spare) for job, spare in zip(jobs, spares, strict=True)))
+        for job in jobs:
+            os.kill(await until_child(job, "sleep"), signal.SIGKILL)
         assert [await job.sink.status() for job in jobs] == [1, 2, 3, 4]
 
 
@@ -274,17 +278,15 @@ async def test_an_interactive_shell_keeps_its_jobs() -> None:
         assert b"left=0" in out()
 
 
-async def until_child(job: Job, name: str) -> None:
-    """Wait until the shell has started its child: until the root has a child of that name."""
-    async with asyncio.timeout(20):
-        await asyncio.to_thread(watch_children, job.pod.root_pid, name)
+async def until_child(job: Job, name: str) -> int:
+    """Wait until the job's root has a child of that name, and return its PID."""
+    root = job.pod.root_pid
 
+    def named() -> list[int]:
+        children = Path(f"/proc/{root}/task/{root}/children").read_text().split()
+        return [int(child) for child in children if Path(f"/proc/{child}/comm").read_text().strip() == name]
 
-def watch_children(pid: int, name: str) -> None:
-    """Ask the kernel until it is so: there is no event for another process's exec."""
-    children = Path(f"/proc/{pid}/task/{pid}/children")
-    while name not in [Path(f"/proc/{child}/comm").read_text().strip() for child in children.read_text().split()]:
-        os.sched_yield()
+    return (await asyncio.to_thread(wait_for, named))[0]
 
 
 async def test_the_python_prompt_survives() -> None:

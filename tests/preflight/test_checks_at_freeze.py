@@ -22,10 +22,11 @@ from omcore.requests import Migrate, Suspend
 from omcore.types import replace
 from omcore.types.losses import unaccepted, words_for
 from tests.support.adoptkit import is_deputy, may_adopt
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.freezekit import LATE, once_before_the_dump, waiting
 from tests.support.pods.kit import CRIU
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

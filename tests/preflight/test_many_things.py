@@ -16,7 +16,8 @@ from omcore.host.sensors.task_meter import TaskMeter
 from omcore.preflight.findings import examine
 from tests.support.engines.copy_ahead import Job
 from tests.support.engines.kit import pair, spec
-from tools.bench.lab import PROGRAMS, wait_for
+from tests.support.waiting import wait_for
+from tools.bench.lab import PROGRAMS
 
 pytestmark = pytest.mark.io
 

@@ -14,7 +14,7 @@ from omcore.host.linux import kernel
 from omcore.host.linux.proc import lock_rows
 from omcore.preflight.findings import examine
 from tests.support.pods.kit import CRIU, home
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from omcore.preflight.needs import NeededFile, differs, still
 from omcore.preflight.preflight import Findings, Needs, check_needs, examine, fate_of_connections, judge, needs_of
 from omcore.preflight.table import row_of
 from omcore.types import Movable, replace
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.io
 
@@ -84,9 +84,8 @@ def test_a_pipeline_is_one_tree(start: Start) -> None:
         "import subprocess; p = subprocess.Popen(['sh', '-c', 'echo up; sleep 60 | cat | cat'], stdout=-1);"
         "p.stdout.readline(); print('ok', flush=True); signal.pause()"
     )
-    until = time.monotonic() + 10
-    while names(pid) != ["cat", "cat", "sh", "sleep"]:  # each is a "sh" until it has exec'd
-        assert time.monotonic() < until, names(pid)
+    # each is a "sh" until it has exec'd
+    wait_for(lambda: names(pid) == ["cat", "cat", "sh", "sleep"], complaint=lambda: names(pid))
     assert judge(examine(pid))[0] is Movable.YES
 
 
@@ -95,9 +94,7 @@ def names(pid: int) -> list[str]:
 
 
 def await_tasks(pid: int, count: int) -> None:
-    until = time.monotonic() + 10
-    while len(examine(pid).tasks) < count:
-        assert time.monotonic() < until
+    wait_for(lambda: len(examine(pid).tasks) >= count)
 
 
 def test_a_process_that_is_gone() -> None:

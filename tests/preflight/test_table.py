@@ -18,10 +18,11 @@ from omcore.preflight.preflight import examine, judge
 from omcore.preflight.steps import Look
 from omcore.protocol import messages
 from omcore.types import Movable
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.pods.kit import CRIU, home
 from tests.support.pods.rootless import AS_USER, run_as_user
 from tests.support.scenes import holdings
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

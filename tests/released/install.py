@@ -9,7 +9,7 @@ import pytest
 from omcore import FULL_VERSION
 from tests.released.unpack import unpack
 from tests.support.lab.cluster import SECONDS, Cluster
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 NODES = ("node1", "node2", "node3")
 

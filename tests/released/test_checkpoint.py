@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 
 import pytest
 
 from tests.released.install import NODES, install, wait_until_updated
 from tests.released.unpack import FIFTH, LATEST, RELEASES, SECOND
-from tests.support.lab.cluster import OMVIEW, SECONDS
+from tests.support.lab.cluster import OMVIEW
 from tests.support.tiers import long_except
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 
@@ -44,10 +44,8 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
         return said.stdout
 
     def printed(word):
-        deadline = time.monotonic() + SECONDS
-        while word not in (said := old("logs", "sim")):
-            assert time.monotonic() < deadline, said
-        return said
+        wait_for(lambda: word in old("logs", "sim"), complaint=lambda: old("logs", "sim"))
+        return old("logs", "sim")
 
     for each in NODES:
         mixed.omview(each, "serve", "--stop")

@@ -14,7 +14,7 @@ from tests.released.two_nodes import ANSWERS, NODES, PROGRAM, TODAY, Site
 from tests.released.unpack import LATEST, unpack
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.userkit import OPEN_FUSE
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.lab,

@@ -11,7 +11,7 @@ from tests.released.unpack import LATEST, RELEASES
 from tests.support.lab.cluster import SECONDS
 from tests.support.lab.making import lab_of_three
 from tests.support.tiers import long_except
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 

@@ -23,7 +23,7 @@ from omcore.protocol import requests
 from omcore.runtime import control_socket, user_shares
 from omcore.runtime.control_socket import HEAD, Channel, ControlServer, frame, read_frame
 from omcore.types import ClusterView, JobId, NodeId
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

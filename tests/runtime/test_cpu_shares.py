@@ -12,7 +12,7 @@ import pytest
 from omcore.runtime import cpu_shares
 from omcore.runtime.cpu_shares import CpuShare, CpuShares
 from omcore.runtime.user_shares import for_all
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

@@ -14,8 +14,9 @@ from omcore.host.linux.procfs import start_of
 from omcore.protocol import messages
 from omcore.types import ProcKey
 from tests.support.engines.faults import lose
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.recoverykit import STEPPER, Job
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.slow, pytest.mark.criu]
 

@@ -17,7 +17,7 @@ from omcore.runtime import control_socket, user_shares
 from omcore.runtime.control_socket import Channel, ControlServer
 from omcore.types import JobId, RunSpec
 from omcore.users import accounts
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

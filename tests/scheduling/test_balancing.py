@@ -10,7 +10,8 @@ from omcore.monitor.events import LineKind
 from omcore.protocol import messages
 from omcore.types import Actor, JobId, Rule, Thought, replace
 from tests.support.engines.balancing import BUSY, balanced, told
-from tests.support.engines.kit import Engine, attached, pair, spec, until
+from tests.support.engines.kit import Engine, attached, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

@@ -16,7 +16,8 @@ from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.busy_processes import old_enough
 from omcore.types import replace
 from tests.support.engines.balancing import balanced
-from tests.support.engines.kit import Engine, attached, meet, spec, until
+from tests.support.engines.kit import Engine, attached, meet, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow]
 
@@ -69,7 +70,7 @@ async def test_a_new_script_waits_until_its_children_are_told_apart(ash: Engine)
 
 @pytest.mark.long
 async def test_a_job_does_not_leave_for_the_load_of_its_start(ash: Engine) -> None:
-    job = (await ash.client.start(spec("sleep", "99", detach=True))).job
+    job = (await ash.client.start(spec("sleep", "infinity", detach=True))).job
     for now, cpu_s, why in ((0.0, 0.01, "it has only just started"), (1.0, 5.0, ""), (100.0, 0.01, "")):
         (found,) = ash.node.balancer._processes.beside([Candidate(job, load=0.4, cpu_s=cpu_s)], now)
         assert found.pinned == why

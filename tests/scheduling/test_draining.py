@@ -17,8 +17,9 @@ from omcore.scheduling.driver import arrived, drain_plan
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobId, Leaving, MoveResult, NodeId
 from tests.scheduling.drainkit import drained, owner, started, states
-from tests.support.engines.kit import Engine, attached, meet, pair, spec, until
+from tests.support.engines.kit import Engine, attached, meet, pair, spec
 from tests.support.queuekit import GATE, submit, wait
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

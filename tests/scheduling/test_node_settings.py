@@ -8,7 +8,8 @@ from omcore.errors import MigrationError, Refused, UsageError
 from omcore.protocol import requests
 from omcore.types import NodeSettings, NodeState
 from tests.support.engines.balancing import BUSY, balanced
-from tests.support.engines.kit import Engine, attached, pair, seen, spec, until
+from tests.support.engines.kit import Engine, attached, pair, seen, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

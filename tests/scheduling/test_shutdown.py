@@ -18,7 +18,8 @@ from omcore.scheduling.driver import end_all, shutdown
 from omcore.types import JobId, JobState, Leaving, MoveResult, replace
 from tests.scheduling.drainkit import drained, owner, started, states
 from tests.support.engines.faults import lost
-from tests.support.engines.kit import Engine, attached, meet, pair, spec, until
+from tests.support.engines.kit import Engine, attached, meet, pair, spec
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 

@@ -9,7 +9,6 @@ import os
 import shutil
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,6 +20,7 @@ from omcore.setup.remote.install import bring, command
 from tests.support.addkit import MARKS, PRIVSEP, SSHD
 from tests.support.common_python import NEEDS_COMMON_PYTHON
 from tests.support.userkit import criu_for_all
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.io,
@@ -102,9 +102,7 @@ def ana(root: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Somebody]:
         server = subprocess.Popen([SSHD, "-D", "-e", "-f", root / "sshd"], stderr=subprocess.DEVNULL)
         somebody = Somebody(home, config)
         try:
-            end = time.monotonic() + 20
-            while somebody.at("ash", "true").returncode:
-                assert time.monotonic() < end
+            wait_for(lambda: not somebody.at("ash", "true").returncode)
             yield somebody
         finally:
             for host in HOSTS:

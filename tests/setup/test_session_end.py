@@ -10,7 +10,6 @@ import socket
 import struct
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ import pytest
 
 from omview.model.system_processes import has_our_name
 from tests.support.hostkit import OMVIEW, places
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.io
 
@@ -84,10 +84,7 @@ def test_a_killed_engine_starts_again_and_a_stopped_one_does_not(machine: Machin
     supervisor = psutil.Process(killed).parent()
     assert has_our_name(supervisor.name()), "a drain would take it for a program of the user"
     os.kill(killed, signal.SIGKILL)
-    deadline = time.monotonic() + 60
-    while machine.engine() in (0, killed):
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    wait_for(lambda: machine.engine() not in (0, killed))
     assert machine.job()["state"] == "running"
     assert psutil.Process(machine.engine()).parent() == supervisor
     gone = os.pidfd_open(supervisor.pid)

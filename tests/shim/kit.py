@@ -8,7 +8,6 @@ import signal
 import struct
 import subprocess
 import sys
-import time
 
 import pytest
 
@@ -19,6 +18,7 @@ from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.protocol import frames
 from omcore.shim.lifecycle import criu, series
 from omcore.shim.undo_log import segment_writer
+from tests.support.waiting import wait_for
 
 ON_X86 = pytest.mark.skipif(platform.machine() != "x86_64", reason="uses the registers of x86-64")
 UNFILTERED = pytest.mark.skipif(procfs.status("self").get("Seccomp") != "0", reason="seccomp forbids injected calls")
@@ -172,15 +172,8 @@ class LoosePty(Pty):
         self.front = pgid
 
 
-def until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.0005)
-
-
 def reaches(pid, states):
-    until(lambda: procfs.state(pid) in states)
+    wait_for(lambda: procfs.state(pid) in states)
 
 
 def readable(fd):

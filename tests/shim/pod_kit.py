@@ -10,7 +10,8 @@ from omcore.shim.lifecycle.pod import Pod
 from omcore.shim.namespaces import Hardening, lock
 from omcore.shim.protocol import JobStart
 from omcore.shim.stdio import Relay
-from tests.shim.kit import frames_on, until
+from tests.shim.kit import frames_on
+from tests.support.waiting import wait_for
 
 
 def hardening():
@@ -73,7 +74,7 @@ class Rig:
         return reply["text"]
 
     def reap_until(self, condition):
-        until(lambda: self.pod.reaper.reap() or condition())
+        wait_for(lambda: self.pod.reaper.reap() or condition())
 
     def criu_ends(self):
         self.reap_until(lambda: self.pod.criu.run is None)

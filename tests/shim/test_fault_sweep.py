@@ -12,9 +12,9 @@ from omcore.capture.kind import StateKind, WholeJob
 from omcore.capture.state import CarriedState
 from omcore.errors import BUG, CheckpointFailed, OmError
 from omcore.shim.protocol import Call
-from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, HERE, home, traced_history
 from tests.support.scenes.fault_sweep import LOSS, SCENES, Faults, PartSweep, Sweep
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

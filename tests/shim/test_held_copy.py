@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.support.pods.kit import CRIU, PYTHON, Job, Sink, home
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
@@ -45,16 +43,6 @@ def _traced(pid: int) -> bool:
     return "TracerPid:\t0\n" not in Path(f"/proc/{pid}/status").read_text()
 
 
-async def _until(true: Callable[[], bool]) -> None:
-    def look() -> None:
-        end = time.monotonic() + 20
-        while not true():
-            assert time.monotonic() < end
-            time.sleep(0.005)
-
-    await asyncio.to_thread(look)
-
-
 @pytest.mark.parametrize("restored", [False, True], ids=["dumped", "restored"])
 async def test_a_stopped_copy_of_which_one_process_is_killed_goes_and_nothing_of_it_runs(restored: bool) -> None:
     async with home() as here:
@@ -64,7 +52,7 @@ async def test_a_stopped_copy_of_which_one_process_is_killed_goes_and_nothing_of
         await job.sink.more("out", 2)
         stopped = await _stop(job, restored)
         _, leader, last = _family(stopped.pod.shim_pid)
-        await _until(lambda: _traced(last))
+        await until(lambda: _traced(last))
         stood = trace.stat().st_size
         os.kill(leader, signal.SIGKILL)  # the kernel has the rest of that session go on
         await stopped.sink.until(lambda: stopped.sink.gone)
@@ -79,14 +67,14 @@ async def test_a_stopped_copy_goes_on_only_when_its_engine_says_so() -> None:
         await job.sink.more("out", 2)
         await job.pod.dump(here.images(), 20)
         family = _family(job.pod.shim_pid)
-        await _until(lambda: _traced(family[-1]))
+        await until(lambda: _traced(family[-1]))
         stood = trace.stat().st_size
         for pid in family:
             os.kill(pid, signal.SIGCONT)
         assert all(map(_traced, family))
         assert trace.stat().st_size == stood
         await job.pod.undo()
-        await _until(lambda: trace.stat().st_size > stood)
+        await until(lambda: trace.stat().st_size > stood)
 
 
 async def _stop(job: Job, restored: bool) -> Job:

@@ -10,7 +10,8 @@ from omcore.capture import failures
 from omcore.host.linux import syscalls
 from omcore.protocol import frames
 from omcore.shim import main
-from tests.shim.kit import UNFILTERED, echoes, frames_on, kill, until
+from tests.shim.kit import UNFILTERED, echoes, frames_on, kill
+from tests.support.waiting import wait_for
 
 
 def signal_record(number, sender):
@@ -83,7 +84,7 @@ def test_at_a_shutdown_without_an_engine_the_job_is_terminated_and_the_pod_ends(
     rig.run()
     rig.pod.engine.drop()
     shim.turn(number=signal.SIGURG)
-    until(lambda: shim.turn() or rig.job.phase == "ended")
+    wait_for(lambda: shim.turn() or rig.job.phase == "ended")
     shim.turn()
     assert (rig.job.status, rig.job.shut_down) == (-signal.SIGTERM, True)
     assert shim.loop._over

@@ -19,7 +19,8 @@ from omcore.setup import lab
 from tests.support import covering
 from tests.support.slurmkit import path_without_slurm
 from tests.support.systemkit import GROUP, PASSWD
-from tools.bench.lab import Hosts, wait_for
+from tests.support.waiting import wait_for
+from tools.bench.lab import Hosts
 
 NODES = ("node1", "node2", "node3")
 CONTROLLERS = ("freezer", "memory")

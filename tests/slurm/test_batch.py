@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.slurm.lab import CAN_BE_STRICT, CAN_RUN, HOME, NODES, slurm_site
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.criu,
@@ -56,11 +56,11 @@ class Work:
         return "".join(path.read_text() for path in self.path.glob(pattern))
 
     def until(self, true):
-        try:
-            wait_for(true, 150)
-        except SystemExit:
-            logs = self.site.root("tail -n 12 /srv/*.log") + self.read("*.omview/log")
-            pytest.fail(f"{self.state('State,Reason:40')}\n{logs}\n{self.read('out')[-2000:]}")
+        wait_for(true, 150, self._describe)
+
+    def _describe(self):
+        logs = self.site.root("tail -n 12 /srv/*.log") + self.read("*.omview/log")
+        return f"{self.state('State,Reason:40')}\n{logs}\n{self.read('out')[-2000:]}"
 
     def logged(self, words, times=1):
         self.until(lambda: self.read("*.omview/log").count(words) >= times)

@@ -9,7 +9,7 @@ import re
 import pytest
 
 from tests.slurm.lab import CAN_RUN, side_by_side
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.long,

@@ -11,7 +11,8 @@ import pytest
 from omcore.host.criu import find_criu
 from omcore.setup import lab
 from omcore.types import SAVED_STATUS
-from tools.bench.lab import Hosts, wait_for
+from tests.support.waiting import wait_for
+from tools.bench.lab import Hosts
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.skipif(find_criu() is None, reason="no CRIU: make criu")]
 

@@ -6,7 +6,6 @@ import signal
 import struct
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ from omcore.capture import image_entries, protobuf
 from omcore.capture.criu_fields import FileEntry
 from omcore.capture.kind import ProcessTree
 from omcore.host.linux import procfs, ptrace
+from tests.support.waiting import wait_for
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
 LINKED, GHOST = 0, 1  # the kinds of a remap
@@ -70,13 +70,6 @@ def mapping(start=0x10000, size=PAGE, rights="rw-p", path="", flags="", inode=0,
 def tree(*children, **known):
     tasks = procfs.stats(child.pid for child in children)
     return ProcessTree(tasks[0].pid if tasks else 0, rootless=False, tasks=tasks, **known)
-
-
-def until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.0005)
 
 
 class Images:
@@ -136,12 +129,12 @@ class Child:
         return self._process.stdout.readline().decode()
 
     def asleep(self):
-        until(lambda: procfs.state(self.pid) == "S" and b"running" not in procfs.read(self.pid, "syscall"))
+        wait_for(lambda: procfs.state(self.pid) == "S" and b"running" not in procfs.read(self.pid, "syscall"))
         return self
 
     def stop(self):
         os.kill(self.asleep().pid, signal.SIGSTOP)
-        until(lambda: procfs.state(self.pid) == "T" and b"running" not in procfs.read(self.pid, "syscall"))
+        wait_for(lambda: procfs.state(self.pid) == "T" and b"running" not in procfs.read(self.pid, "syscall"))
         return self
 
     def kill(self):

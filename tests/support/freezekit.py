@@ -3,8 +3,8 @@
 import os
 
 from omcore.pods.control.pod import Pod
-from tests.support.engines.kit import until
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 LATE = """
 import ctypes, fcntl, mmap, signal, threading

@@ -6,7 +6,8 @@ import contextlib
 from omcore.protocol.requests import AskBatches, SubmitBatch
 from omcore.types import Resources, replace
 from omcore.types.batches import SCRIPT
-from tests.support.engines.kit import WAIT_S, spec, until
+from tests.support.engines.kit import spec
+from tests.support.waiting import WAIT_S, until
 
 GATE = "until test -e go; do sleep 0.05; done"
 

@@ -14,7 +14,8 @@ from omcore.client import Stream
 from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol import requests
 from omcore.types import CheckpointPolicy, JobId, Restart, RestorePlan, replace
-from tests.support.engines.kit import Engine, attached, spec, until
+from tests.support.engines.kit import Engine, attached, spec
+from tests.support.waiting import until
 
 PYTHON_BYTES = os.path.getsize(sys.executable)
 """A checkpoint has a copy of the program, unless that is the system's."""

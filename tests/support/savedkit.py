@@ -4,8 +4,9 @@ import sys
 
 from omcore.protocol.requests import ResumeFile, Save
 from omcore.types import replace
-from tests.support.engines.kit import attached, spec, until
+from tests.support.engines.kit import attached, spec
 from tests.support.recoverykit import STEPPER, Job
+from tests.support.waiting import until
 
 
 async def start(at, cwd, setup="", name="sim", **more):

@@ -4,11 +4,11 @@ import itertools
 import os
 import shlex
 import subprocess
-import time
 from pathlib import Path
 
 from omview.own_slurm import COMMANDS
 from tests.support.lab.cluster import OMVIEW, Cluster
+from tests.support.waiting import wait_for
 
 SECONDS = 120
 _numbers = itertools.count()
@@ -65,11 +65,7 @@ class Desk:
 
     def until(self, true, seconds=SECONDS):
         """Return the first true result of a function."""
-        end = time.monotonic() + seconds
-        while not (result := true()):
-            assert time.monotonic() < end, f"{self('sacct; omview jobs', None)}\n{self.read('log')[-4000:]}"
-            time.sleep(0.2)  # the CPU is for what is awaited
-        return result
+        return wait_for(true, seconds, lambda: f"{self('sacct; omview jobs', None)}\n{self.read('log')[-4000:]}")
 
     def state(self, job):
         return self(f"sacct -nP -o state -j {job}")

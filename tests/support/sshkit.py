@@ -8,13 +8,14 @@ import pwd
 import shutil
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+
+from tests.support.waiting import wait_for
 
 SSHD = shutil.which("sshd", path="/usr/sbin:/usr/bin:/sbin")
 PRIVSEP = Path("/run/sshd")
@@ -72,19 +73,16 @@ def sshd(place: Path) -> Iterator[Sshd]:
         PRIVSEP.mkdir(mode=0o755, exist_ok=True)
     server = subprocess.Popen([SSHD, "-D", "-e", "-f", place / "sshd"], stderr=subprocess.DEVNULL)
     try:
-        _wait_for(port)
+        wait_for(lambda: is_listening(port))
         yield Sshd(config, port, server.pid)
     finally:
         server.terminate()
         server.wait()
 
 
-def _wait_for(port: int) -> None:
-    end = time.monotonic() + 10
-    while True:
-        try:
-            socket.create_connection(("127.0.0.1", port), 1).close()
-            return
-        except OSError:
-            assert time.monotonic() < end
-            time.sleep(0.02)
+def is_listening(port: int) -> bool:
+    try:
+        socket.create_connection(("127.0.0.1", port), 1).close()
+    except OSError:
+        return False
+    return True

@@ -23,7 +23,8 @@ import pytest
 from omcore.errors import NotMovable, Refused
 from omcore.host.linux import procfs
 from tests.support.adoptkit import Shell, job_on, parent_of
-from tests.support.engines.kit import Engine, pair, until
+from tests.support.engines.kit import Engine, pair
+from tests.support.waiting import until
 
 PROGRAMS = Path(__file__).with_name("scenes") / "started"
 WAIT_S = 30.0

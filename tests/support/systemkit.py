@@ -28,8 +28,9 @@ from omcore.runtime.control_socket import frame, read_frame
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.types import Account, RunSpec
 from tests.support import covering
-from tests.support.engines.kit import TALKATIVE, VIEW_S, WAIT_S, Engine, meet, remove_engines
+from tests.support.engines.kit import TALKATIVE, VIEW_S, Engine, meet, remove_engines
 from tests.support.userkit import criu_for_all
+from tests.support.waiting import WAIT_S
 
 PASSWD = """root:x:0:0:root:/root:/bin/sh
 www-data:x:33:33:www-data:/var/www:/usr/sbin/nologin

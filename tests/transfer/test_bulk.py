@@ -16,7 +16,8 @@ from omcore.files.regular_files import Unfit, open_below
 from omcore.transfer.frames import READY
 from omcore.transfer.stream import Arrived, ImageReceiver, ImageSender, Sent, Ticket, new_ticket, reserve_bytes
 from omcore.types import Account
-from tests.support.bulkkit import FILES, ROOM, Peer, names, proc, receiving, until
+from tests.support.bulkkit import FILES, ROOM, Peer, names, proc, receiving
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

@@ -11,7 +11,8 @@ from omcore.errors import TransportError
 from omcore.transfer.preallocation import SMALL
 from omcore.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.transfer.workers import ForkServer
-from tests.support.bulkkit import FILES, ROOM, append, names, proc, receiving, sizes, until
+from tests.support.bulkkit import FILES, ROOM, append, names, proc, receiving, sizes
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

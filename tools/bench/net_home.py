@@ -20,9 +20,9 @@ from omcore.common.paths import find_paths
 from omcore.host.criu import find_criu
 from omcore.pods.home_network.requirements import find_passt
 from tests.support.lab.cluster import Cluster
-from tests.support.lab.netkit import GUEST, HOME, SERVER, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
+from tests.support.lab.netkit import GUEST, HOME, SERVER, TRAFFIC, Process, Scene, ended_well, hear, say
 from tools.bench.judge import Number
-from tools.bench.lab import PROGRAMS, Part, chosen, hosts
+from tools.bench.lab import PROGRAMS, Part, chosen, hosts, wait_for
 
 HOPS, ROUNDS, IDLE_JOBS = 10, 3, 10
 GIGABIT = "1 Gbit/s"
@@ -162,7 +162,7 @@ def callers(scene: Scene) -> Iterator[Number]:
 
 def idle(scene: Scene) -> Iterator[Number]:
     """What jobs cost that use no network.  The first one starts the relay."""
-    eventually(lambda: not mib(scene, CARRIERS))
+    wait_for(lambda: not mib(scene, CARRIERS), 60)
     each = {}
     for net in ("host", "home"):
         with Scene(scene.cluster) as one:

@@ -5,7 +5,8 @@ import sys
 
 import pytest
 
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

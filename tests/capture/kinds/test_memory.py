@@ -16,13 +16,14 @@ from omcore.capture.kinds.memory import contents, nameless
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.host.linux import procfs
 from tests.support.adoptkit import CAN_ADOPT, adopted
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.engines.parts import job as job_with_parts
 from tests.support.pods.kit import CRIU, PYTHON
 from tests.support.pods.rootless import AS_USER, run_as_user
 from tests.support.scenes import memorykit
 from tests.support.scenes.memorykit import FILES, MUTEXES, TOOLS
 from tests.support.userkit import as_nobody
+from tests.support.waiting import until
 
 LONG = pytest.mark.long
 SCENES = {

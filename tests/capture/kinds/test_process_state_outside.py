@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.adoptkit import CAN_ADOPT, Shell, adopted
-from tests.support.engines.kit import Engine, pair, until
+from tests.support.engines.kit import Engine, pair
 from tests.support.engines.parts import job
 from tests.support.scenes import process_state as scenes
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.io, *CAN_ADOPT, pytest.mark.long]
 

@@ -9,7 +9,7 @@ import pytest
 from omcore.capture.kind import ProcessTree
 from omcore.capture.kinds.signals.stop_reports import StopReports
 from omcore.host.linux import procfs
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.io
 

@@ -12,7 +12,8 @@ from omcore.capture.temp_files import on_disk
 from omcore.files import scratch
 from omcore.host.linux import procfs
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

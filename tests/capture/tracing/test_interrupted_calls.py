@@ -16,7 +16,8 @@ from omcore.capture.tracing.detours import RESTARTS
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64
-from tests.support.capturekit import until, x86_only
+from tests.support.capturekit import x86_only
+from tests.support.waiting import wait_for
 
 pytestmark = x86_only
 
@@ -140,7 +141,7 @@ def waiting(children):
     def start(call, number):
         child = children.python("libc; span = (ctypes.c_long * 4)(600)")
         child.run(f"print(None, flush=True); {call}")
-        until(lambda: procfs.read(child.pid, "syscall").startswith(b"%d " % number))
+        wait_for(lambda: procfs.read(child.pid, "syscall").startswith(b"%d " % number))
         return child.asleep()
 
     return start
@@ -148,7 +149,7 @@ def waiting(children):
 
 def restarted(child):
     os.kill(child.stop().pid, signal.SIGCONT)
-    until(lambda: procfs.read(child.pid, "syscall").startswith(b"%d " % RESTARTED))
+    wait_for(lambda: procfs.read(child.pid, "syscall").startswith(b"%d " % RESTARTED))
     return child.asleep()
 
 

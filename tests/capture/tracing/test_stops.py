@@ -12,7 +12,8 @@ from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.thread_hold import ThreadHold
-from tests.support.capturekit import encoded, siginfo, until
+from tests.support.capturekit import encoded, siginfo
+from tests.support.waiting import wait_for
 
 
 def test_a_pending_sigcont_goes_from_both_queues_of_an_image(images):
@@ -71,7 +72,7 @@ def test_a_sigchld_is_dropped_unless_it_was_pending_before_the_freeze(children, 
     child = children.python("signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])").stop()
     early = stops.ChildNews(child.tasks)
     os.kill(child.pid, signal.SIGCHLD)
-    until(lambda: pod_processes.pending(child.pid, signal.SIGCHLD))
+    wait_for(lambda: pod_processes.pending(child.pid, signal.SIGCHLD))
     news = stops.ChildNews(child.tasks) if before_the_freeze else early
     with ThreadHold() as hold:
         hold.take_stopped([child.pid])

@@ -17,10 +17,11 @@ from omcore.checkpoints.recovery.owners import about_of, aside_of
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import pack
 from omcore.types import Account, replace
-from tests.support.engines.kit import Engine, until
+from tests.support.engines.kit import Engine
 from tests.support.recoverykit import Job, found, power_off
 from tests.support.scenes.systemscenes import refused
 from tests.support.systemkit import ANA, BOB, as_child, as_user, credentials, in_own_world, omview, system_cluster
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.slow,

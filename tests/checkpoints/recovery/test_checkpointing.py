@@ -21,8 +21,9 @@ from omcore.protocol.requests import MovePart
 from omcore.types import CheckpointPolicy, CheckpointView, JobId, NodeId, replace
 from omview.cli.checkpoints import number_at
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import Engine, meet, spec, until
+from tests.support.engines.kit import Engine, meet, spec
 from tests.support.recoverykit import Job, found, power_off
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 

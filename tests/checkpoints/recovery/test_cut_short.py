@@ -9,9 +9,10 @@ from omcore.checkpoints.recovery.taking import Taker
 from omcore.errors import Refused
 from omcore.protocol.requests import Resume, Suspend
 from omcore.types import CheckpointPolicy, TimeLimit, replace
-from tests.support.engines.kit import spec, until
+from tests.support.engines.kit import spec
 from tests.support.queuekit import GATE, lines, wait
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 

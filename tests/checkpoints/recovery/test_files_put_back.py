@@ -12,8 +12,9 @@ import pytest
 
 from omcore.errors import Refused
 from tests.checkpoints.recovery.kit import aside, power_failure
-from tests.support.engines.kit import Engine, meet, until
+from tests.support.engines.kit import Engine, meet
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 

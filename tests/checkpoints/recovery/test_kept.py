@@ -11,7 +11,7 @@ from omcore.protocol.requests import ListCheckpoints
 from omcore.types import JobState, TimeLimit, replace
 from tests.checkpoints.in_memory import refusal, scene_in
 from tests.support.engines.in_memory import end
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 EVERYWHERE = {"ash": [1], "birch": [1], "cedar": [1]}
 SHOT = End(How.KILLED, -9)

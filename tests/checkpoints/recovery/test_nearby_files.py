@@ -18,8 +18,8 @@ from omcore.errors import Refused
 from omcore.protocol.codec import pack, unpack
 from omcore.types import replace
 from tests.checkpoints.recovery.kit import listed, power_failure, refused, without_a_log
-from tests.support.engines.kit import until
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,9 @@ import sys
 
 import pytest
 
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.recoverykit import STEPPER, Job
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 

@@ -13,8 +13,9 @@ from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.handoff.records import How
 from omcore.types import CheckpointPolicy, JobState, replace
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import Engine, meet, spec, until
+from tests.support.engines.kit import Engine, meet, spec
 from tests.support.recoverykit import Job, power_off
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 

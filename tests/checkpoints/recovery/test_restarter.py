@@ -18,7 +18,7 @@ from omcore.types.leases import SILENCE
 from tests.checkpoints.in_memory import MEMORY, refusal, scene_in
 from tests.support.engines import in_memory
 from tests.support.engines.in_memory import TOKEN, end
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 NO_FIT = (Check.refusal("arch", "it has another processor"),)
 

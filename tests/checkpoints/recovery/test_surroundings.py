@@ -16,8 +16,8 @@ from omcore.protocol.requests import ResumeFile
 from omcore.types import replace
 from tests.checkpoints.recovery.kit import without_a_log
 from tests.support import savedkit as saved
-from tests.support.engines.kit import until
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 PUT = """

@@ -21,8 +21,9 @@ from omcore.shim.undo_log import records
 from omcore.types import replace
 from tests.checkpoints.recovery.kit import aside, listed, power_failure, refused, without_a_log
 from tests.support import savedkit
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.recoverykit import Job, power_off
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.slow,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.bench.lab import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.criu,

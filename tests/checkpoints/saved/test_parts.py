@@ -12,9 +12,10 @@ from omcore.errors import CheckpointFailed, OmError, Refused
 from omcore.pods.control.part import Departure
 from omcore.protocol.requests import Resume, Save, Suspend
 from omview.cli.drain_to_disk import DrainToDisk
-from tests.support.engines.kit import meet, until
+from tests.support.engines.kit import meet
 from tests.support.savedkit import kill, resume, save, start
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers import kit as workers
 
 pytestmark = workers.MARKS

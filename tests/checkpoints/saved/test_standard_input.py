@@ -9,9 +9,9 @@ import sys
 import pytest
 
 from omcore.protocol.requests import Resume, Suspend
-from tests.support.engines.kit import until
 from tests.support.recoverykit import Job
 from tests.support.savedkit import save, start
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 

@@ -12,9 +12,10 @@ from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol.requests import Resume, SendSignal, Suspend
 from omcore.types import replace
-from tests.support.engines.kit import ended, pair, until
+from tests.support.engines.kit import ended, pair
 from tests.support.recoverykit import Job
 from tests.support.savedkit import resume, start
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

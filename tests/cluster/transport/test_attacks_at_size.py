@@ -23,8 +23,9 @@ from omcore.keys.keys import generate_node_key, load_cluster_key, load_node_key
 from omcore.keys.provision import provision
 from omcore.keys.tokens import split_address
 from omcore.types import NodeId, NodeState
-from tests.support.engines.kit import WAIT_S, Engine, until
+from tests.support.engines.kit import Engine
 from tests.support.trees import contents_below
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [
     pytest.mark.io,

@@ -11,9 +11,10 @@ import pytest
 from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.engines.parts import job
 from tests.support.userkit import as_nobody
+from tests.support.waiting import until
 from tests.support.workers import kit
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, pytest.mark.shares_engines]

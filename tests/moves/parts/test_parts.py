@@ -21,10 +21,11 @@ from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
 from omcore.preflight.preflight import DEPUTY
 from tests.support.adoptkit import parent_of, pss_bytes
-from tests.support.engines.kit import Engine, meet, pair, seen, spec, until
+from tests.support.engines.kit import Engine, meet, pair, seen, spec
 from tests.support.engines.locking import spoil_rehearsals
 from tests.support.engines.parts import SCRIPT, WORKS, job, the_part
 from tests.support.userkit import as_nobody
+from tests.support.waiting import until
 from tests.support.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, pytest.mark.shares_engines]

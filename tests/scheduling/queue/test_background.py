@@ -7,8 +7,9 @@ import pytest
 from omcore.errors import OmError
 from omcore.types import replace
 from omcore.types.batches import SCRIPT
-from tests.support.engines.kit import attached, pair, spec, until
+from tests.support.engines.kit import attached, pair, spec
 from tests.support.queuekit import GATE, lines, output, runs, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

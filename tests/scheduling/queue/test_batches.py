@@ -11,8 +11,9 @@ from omcore.runtime.node_views import node_views
 from omcore.scheduling.queue import batch_store, dispatch
 from omcore.types import OutputFiles, Resources, TimeLimit, replace
 from omcore.types.batches import SCRIPT
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import GATE, batch, batch_rows, batch_until, lines, wait, waits
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

@@ -8,8 +8,8 @@ import pytest
 from omcore.errors import Refused
 from omcore.protocol.requests import Restore
 from omcore.types import CheckpointPolicy
-from tests.support.engines.kit import until
 from tests.support.queuekit import GATE, lines, row, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
 

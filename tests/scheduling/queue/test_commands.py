@@ -4,12 +4,12 @@ import json
 import os
 import shlex
 import sys
-import time
 import uuid
 
 import pytest
 
 from tests.support.lab.all_users import shared_lab
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.criu,
@@ -23,12 +23,6 @@ pytestmark = [
 def site():
     with shared_lab(f"queue-{uuid.uuid4().hex[:8]}", "lend_idle_s = 10\nkeep_log_hours = 0.01") as made:
         yield made
-
-
-def soon(true):
-    deadline = time.monotonic() + 90
-    while not true():
-        assert time.monotonic() < deadline
 
 
 def test_a_list_runs_as_its_user_and_is_closed_to_others(site):
@@ -50,7 +44,7 @@ def test_a_list_runs_as_its_user_and_is_closed_to_others(site):
 def test_a_kept_result_is_closed_to_other_users(site):
     job = site.type("ana", "omview run -qd --name kept -- echo secret").strip()
     site.type("ana", "omview wait kept")
-    soon(lambda: job not in site.type("ana", "sleep 2; omview jobs --all --json", "node2"))
+    wait_for(lambda: job not in site.type("ana", "sleep 2; omview jobs --all --json", "node2"), 90)
     assert site.type("ana", "omview logs kept") == "secret\n"
     assert "not yours" in site.type("bob", "omview logs kept", fails=True)
 
@@ -58,10 +52,10 @@ def test_a_kept_result_is_closed_to_other_users(site):
 def test_one_user_waits_for_what_another_has_reserved(site):
     cores = int(site.json("ana", "omview nodes")[0]["cores"])
     site.type("ana", f"omview run -qd --name full --on node1 --cores {cores} -- sleep 600")
-    soon(lambda: "running" in site.type("ana", "omview jobs name=full"))
+    wait_for(lambda: "running" in site.type("ana", "omview jobs name=full"), 90)
     site.type("bob", "omview run -qd --name next --on node1 --priority 9 -- sh -c 'exit 5'")
     site.type("ana", "omview lock full")
-    soon(lambda: "waits for 1 core: node1 lacks 1 core" in site.type("bob", "omview why next"))
+    wait_for(lambda: "waits for 1 core: node1 lacks 1 core" in site.type("bob", "omview why next"), 90)
     for command in ("-- true", "--each -"):
         interrupted = f"cd; echo true | timeout -s INT 4 omview run -q --on node1 {command} || :"
         assert "waits for 1 core" in site.type("bob", interrupted)
@@ -79,14 +73,14 @@ def test_a_guest_yields_to_the_owner_but_not_to_its_own_load(site, owner):
         return json.loads(site.type("ana", "omview jobs --json name=guest"))[0]["state"]
 
     site.hosts.on("node1", "omview", "node", "node2", "lend", "idle")
-    soon(lambda: reclaimed() is False)
+    wait_for(lambda: reclaimed() is False, 90)
     site.type("ana", "omview run -qd --name guest --on node2 --max-moves 0 -- sh -c 'while :; do /bin/true; done'")
-    soon(lambda: state() == "running")
+    wait_for(lambda: state() == "running", 90)
     assert not any(reclaimed() for _ in range(6))
     pid = site.type("bob", f"(while sleep 1; do echo; done | timeout 100 {owner} >&2 & echo $!) 2>/dev/null", "node2")
-    soon(lambda: state() == "frozen")
+    wait_for(lambda: state() == "frozen", 90)
     site.type("bob", f"kill {pid}", "node2")
-    soon(lambda: state() == "running")
+    wait_for(lambda: state() == "running", 90)
     site.type("ana", "omview kill guest; omview wait guest || :")
 
 
@@ -102,7 +96,7 @@ asyncio.run(main())
 
 def test_a_user_cannot_follow_another_users_list_in_the_foreground(site):
     site.type("ana", "cd; echo 'sleep 600' >private; (setsid omview run --each private </dev/null >/dev/null 2>&1 &)")
-    soon(lambda: site.json("ana", "omview jobs name=private"))
+    wait_for(lambda: site.json("ana", "omview jobs name=private"), 90)
     job = site.json("ana", "omview jobs name=private")[0]["id"]
     said = site.type("bob", f"{sys.executable} -c {shlex.quote(FOLLOW)} {job} 2>&1 || :")
     site.type("ana", "omview kill private")

@@ -14,9 +14,10 @@ from omcore.protocol import messages
 from omcore.protocol.requests import SteerBatch
 from omcore.types import JobState, OutputFiles, TimeLimit
 from tests.support.engines.faults import lose
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import GATE, batch, batch_until, lines, queue, row, runs_through, submit, tasks, wait
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 long = pytest.mark.long

@@ -4,8 +4,8 @@ import pytest
 
 from omcore.jobs.start import JobStarter
 from omcore.pods.control.pod import Pod
-from tests.support.engines.kit import until
 from tests.support.queuekit import queue
+from tests.support.waiting import until
 
 
 @pytest.mark.criu

@@ -10,7 +10,7 @@ import pytest
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.types import CheckpointPolicy, Resources, replace
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import (
     GATE,
     lines,
@@ -26,6 +26,7 @@ from tests.support.queuekit import (
 )
 from tests.support.savedkit import start
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers import kit as workers
 
 pytestmark = [pytest.mark.criu]

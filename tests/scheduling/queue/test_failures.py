@@ -12,8 +12,8 @@ from omcore.protocol.codec import CHUNK
 from omcore.types import TimeLimit
 from omview.cli.failures import counted
 from omview.cli.root import run_cli
-from tests.support.engines.kit import WAIT_S
 from tests.support.queuekit import output, submit, tasks, wait
+from tests.support.waiting import WAIT_S
 
 SINGULAR = f"""{sys.executable} -Sc 'print("start"); raise ValueError("matrix is singular")'"""
 

@@ -17,9 +17,10 @@ from omcore.common.engine_socket import IN_JOB
 from omcore.errors import MigrationError, NotMovable, Refused, UsageError
 from omcore.protocol.requests import AskBatches, Resume, SteerBatch, SubmitBatch, Suspend
 from omcore.types import OutputFiles, replace
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import GATE, lines, output, queue, runs, submit, wait
 from tests.support.systemkit import ANA, BOB, as_user, in_own_world, job_spec, system_cluster
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu]
 

@@ -7,7 +7,7 @@ import pytest
 from omcore.client.metrics import render
 from omcore.errors import Refused, UsageError
 from omcore.protocol.codec import CHUNK
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import (
     GATE,
     lines,
@@ -20,6 +20,7 @@ from tests.support.queuekit import (
     wait,
     waits,
 )
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 long = pytest.mark.long

@@ -9,8 +9,9 @@ from omcore.errors import UsageError
 from omcore.scheduling.queue.lists import old_entries
 from omview.cli.connect import view_with, whole_view
 from omview.cli.find import find_task
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import output, submit, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

@@ -6,8 +6,9 @@ import signal
 import pytest
 
 from tests.support.engines.faults import lost
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import lines, row, runs_through, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
 long = pytest.mark.long

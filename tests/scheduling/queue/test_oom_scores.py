@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 from omcore.host.linux.proc import tree
 from omcore.host.linux.thread_settings import OOM, look
 from omcore.jobs.runner.oom_scores import MOST, lift_of, lifted
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import lines, queue, runs
+from tests.support.waiting import until
 
 MIB = 1 << 20
 GROW = """

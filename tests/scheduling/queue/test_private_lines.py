@@ -12,8 +12,8 @@ from omcore.capture.temp_files.home_search import named_by
 from omcore.checkpoints.recovery.files.executor import make_aside
 from omcore.types.queue import LONGEST_COMMAND
 from omview.cli.run_each import _write_new
-from tests.support.engines.kit import until
 from tests.support.queuekit import GATE, output, submit, wait
+from tests.support.waiting import until
 
 
 @pytest.mark.criu

@@ -11,8 +11,9 @@ from omcore.scheduling.queue.store import QueueStore
 from omcore.types import JobState, JobView
 from omview.cli.connect import view_with, whole_view
 from omview.cli.find import find_job
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import queue, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -4,8 +4,9 @@ import os
 
 import pytest
 
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import GATE, batch, lines, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.criu,

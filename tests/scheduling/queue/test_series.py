@@ -7,8 +7,9 @@ import pytest
 
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.types import OutputFiles, TimeLimit, replace
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import GATE, batch, batch_rows, lines, nothing_is_reserved, output, row, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 long = pytest.mark.long

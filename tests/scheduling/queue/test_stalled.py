@@ -13,8 +13,9 @@ from omview.cli.decisions import _note
 from omview.cli.doubts import say_doubts
 from omview.cli.wait import _obstacle
 from omview.widgets.glance.list_lines import _counts
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import GATE, lines, output, row, runs_through, submit, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

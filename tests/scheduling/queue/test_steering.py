@@ -6,8 +6,9 @@ import pytest
 
 from omcore.errors import Refused, UsageError
 from omcore.types import Resources
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import GATE, lines, output, queue, row, runs, submit, tasks, wait, waits
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

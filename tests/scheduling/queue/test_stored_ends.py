@@ -12,9 +12,10 @@ from omcore.engine.node.stored_ends import KEEP_S
 from omcore.handoff.records import CopyState
 from omcore.types import NodeState, Resources, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, kill
-from tests.support.engines.kit import WAIT_S, pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import GATE, lines, nothing_is_reserved, output, runs_through, submit, tasks, wait
 from tests.support.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = pytest.mark.criu
 long = pytest.mark.long

@@ -10,8 +10,9 @@ from omcore.errors import CommandNotExecutable, UsageError
 from omcore.jobs.start import JobStarter
 from omcore.protocol.requests import Resume, Suspend
 from omcore.types import OutputFiles, Resources, TimeLimit, replace
-from tests.support.engines.kit import ended, pair, spec, until
+from tests.support.engines.kit import ended, pair, spec
 from tests.support.queuekit import GATE, lines, queue, row, runs, submit, tasks, wait, waits
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu]
 

@@ -11,9 +11,10 @@ from omcore.protocol import requests
 from omcore.types import Resources, TimeLimit, replace
 from omview.cli import logs
 from tests.support.adoptkit import Shell
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import queue, row, submit, tasks, wait
 from tests.support.recoverykit import Job
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu]
 MIB = 1 << 20

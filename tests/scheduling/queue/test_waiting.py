@@ -9,8 +9,9 @@ from omcore.errors import CommandNotFound, OmError, Refused, UsageError
 from omcore.protocol import messages, requests
 from omcore.types import Resources, replace
 from tests.support.engines.faults import lose
-from tests.support.engines.kit import ended, pair, spec, until
+from tests.support.engines.kit import ended, pair, spec
 from tests.support.queuekit import free_memory, lines, nothing_is_reserved, queue, row, runs, submit, wait, waits
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.criu]
 long = pytest.mark.long

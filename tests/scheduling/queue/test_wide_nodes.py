@@ -10,8 +10,9 @@ from omcore.jobs.guests import guests_most
 from omcore.keys.guard import MessageVerdict
 from omcore.protocol.messages import Rate
 from omcore.types import NodeSettings
-from tests.support.engines.kit import pair, spec, until
+from tests.support.engines.kit import pair, spec
 from tests.support.queuekit import submit, tasks, wait
+from tests.support.waiting import until
 
 
 @pytest.mark.criu

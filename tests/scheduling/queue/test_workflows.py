@@ -7,8 +7,9 @@ import pytest
 from omcore.scheduling import submitters
 from omcore.scheduling.queue.lists import old_entries
 from omcore.types import OutputFiles, replace
-from tests.support.engines.kit import pair, until
+from tests.support.engines.kit import pair
 from tests.support.queuekit import batch, output, queue, tasks, wait
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.criu
 

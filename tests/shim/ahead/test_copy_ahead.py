@@ -15,10 +15,11 @@ from omcore.pods.control.pod import Pod
 from omcore.protocol.requests import Migrate
 from omcore.types import Pace, replace
 from tests.support.engines.copy_ahead import CHURN, MIB, REMAPS, Job, mostly_ahead, there_and_back
-from tests.support.engines.kit import Engine, pair, spec, until
+from tests.support.engines.kit import Engine, pair, spec
 from tests.support.pods.kit import CRIU
 from tests.support.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
 from tests.support.trees import files_below
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.io,

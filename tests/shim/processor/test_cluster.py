@@ -16,8 +16,9 @@ from omview.cli.matrix import matrix_lines
 from omview.ssh_join import other_processor
 from tests.shim.processor.kit import FAULTING, MARKS, is_traced
 from tests.support.engines.balancing import BUSY, balanced
-from tests.support.engines.kit import Engine, attached, ended, pair, spec, until
+from tests.support.engines.kit import Engine, attached, ended, pair, spec
 from tests.support.pods.kit import HERE, RICHER
+from tests.support.waiting import until
 
 pytestmark = [*MARKS, pytest.mark.slow]
 

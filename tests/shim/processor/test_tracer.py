@@ -11,12 +11,12 @@ from omcore.host.linux import procfs
 from omcore.host.processor.features import BITS
 from omcore.host.processor.kind import ProcessorKind
 from tests.shim.processor.kit import FAULTING, MARKS, build, is_traced, result, teach, waiting
-from tests.support.engines.kit import until
 from tests.support.pods.kit import HERE, RICHER, home, traced_history
 from tests.support.pods.rootless import AS_USER, ROOT
 from tests.support.scenes import carried
 from tests.support.tiers import long_except
 from tests.support.userkit import as_nobody
+from tests.support.waiting import until
 
 pytestmark = MARKS
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from omcore.decisions.load import OF_LAST
 from omcore.types import LoadSample, replace
-from tests.support.engines.kit import Engine, until
+from tests.support.engines.kit import Engine
+from tests.support.waiting import until
 
 BUSY = ("/bin/sh", "-c", "while :; do :; done")
 

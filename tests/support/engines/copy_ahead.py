@@ -8,7 +8,8 @@ from pathlib import Path
 from omcore.client import SocketClient
 from omcore.protocol import requests
 from omcore.types import MoveResult, Pace, RunSpec
-from tests.support.engines.kit import Engine, attached, until
+from tests.support.engines.kit import Engine, attached
+from tests.support.waiting import until
 
 MIB = 1 << 20
 SCENES = Path(__file__).parents[1] / "scenes"

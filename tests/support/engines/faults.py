@@ -11,7 +11,8 @@ from omcore.handoff.records import CopyState
 from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol import messages, requests
 from omcore.types import JobId, NodeId, NodeState
-from tests.support.engines.kit import Engine, attached, spec, until
+from tests.support.engines.kit import Engine, attached, spec
+from tests.support.waiting import until
 
 COUNT = """
 import os, sys, time

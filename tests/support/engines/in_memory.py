@@ -29,7 +29,7 @@ from omcore.runtime.handlers import Caller, HandlerTable
 from omcore.runtime.known_nodes import Cluster
 from omcore.types import Actor, LoadSample, NodeId, NodeInfo, NodeState, replace
 from omcore.users.permissions import Permissions
-from tests.support.engines.kit import until
+from tests.support.waiting import until
 
 TOKEN = b"t" * 16
 NAMES = ("ash", "birch", "cedar")

@@ -9,8 +9,8 @@ import shutil
 import socket
 import struct
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -28,13 +28,12 @@ from omcore.protocol import requests
 from omcore.protocol.codec import to_json
 from omcore.types import ClusterView, JobId, NodeState, RunSpec
 from tests.support.agreeing import connect_agreeing
+from tests.support.waiting import WAIT_S, first_of
 
 TALKATIVE = GossipSettings(interval_s=0.2)
 """So that news are everywhere at once, and not after seconds."""
 ADDRESSES = {"ash": "127.0.0.1", "birch": "127.0.0.2", "cedar": "127.0.0.3"}
-LOOK_S = 0.005  # between two looks at what is outside of this process
 
-WAIT_S = 60.0  # for what takes a moment: only a test that fails waits so long
 VIEW_S = 0.2  # for `follow.VIEW_S`: a client hears of every change that soon
 
 
@@ -135,15 +134,9 @@ class Engine:
 
     async def until(self, true: Callable[[ClusterView], bool]) -> ClusterView:
         """Follow the cluster until it is as wished."""
-        view = None
-        try:
-            async with asyncio.timeout(WAIT_S):
-                async for view in self.client.snapshots():
-                    if true(view):
-                        return view
-        except TimeoutError:
-            raise AssertionError(f"{self.config.name} still sees, after {WAIT_S:.0f} s: {told(view)}") from None
-        raise AssertionError("the engine stopped telling")
+        return await first_of(
+            self.client.snapshots(), true, describe=lambda view: f"{self.config.name} sees {told(view)}"
+        )
 
     async def names(self, *names: str) -> ClusterView:
         return await self.until(
@@ -179,51 +172,6 @@ async def ended(stream: Stream) -> int | None:
             if isinstance(item, requests.JobEnded):
                 return item.status
     raise AssertionError("the terminal closed")
-
-
-async def until(true: Callable[[], object], seconds: float = WAIT_S) -> None:
-    """Wait until it is as wished: no state that an engine of this process passes through is missed.
-
-    So it is looked at whenever the loop has done what there was to do; while others work, they have the CPU.
-    """
-    loop = asyncio.get_running_loop()
-    come: asyncio.Future[None] = loop.create_future()
-
-    def look() -> None:
-        try:
-            if not come.done() and true():
-                come.set_result(None)
-        except BaseException as error:
-            come.set_exception(error)
-
-    with looking(loop, look):
-        try:
-            async with asyncio.timeout(seconds):
-                await come
-        except TimeoutError:
-            raise AssertionError(f"what is awaited here did not come true within {seconds:.0f} s") from None
-
-
-@contextmanager
-def looking(loop: Any, look: Callable[[], None]) -> Iterator[None]:
-    """Call `look` before each pause of the loop, and let none be longer than LOOK_S."""
-    selector = loop._selector  # there is no public way to hear of each round
-    if not hasattr(selector, "looks"):
-        selector.looks, select = [], selector.select
-
-        def after_looks(timeout: float | None) -> object:
-            for one in tuple(selector.looks):
-                one()
-            if selector.looks:
-                timeout = 0 if loop._ready else LOOK_S if timeout is None else min(timeout, LOOK_S)
-            return select(timeout)
-
-        selector.select = after_looks
-    selector.looks.append(look)
-    try:
-        yield
-    finally:
-        selector.looks.remove(look)
 
 
 async def _join(one: Engine, other: Engine) -> None:

@@ -10,8 +10,9 @@ import pytest
 from omcore.jobs.home.home_job import HomeJob
 from omcore.pods.control.pod import Pod
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import Engine, attached, spec, until
+from tests.support.engines.kit import Engine, attached, spec
 from tests.support.scenes.proof import change_umask
+from tests.support.waiting import until
 
 
 async def well(reader: Reader, root: Path) -> None:

@@ -13,7 +13,8 @@ from omcore.host.linux.proc import tree
 from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol import requests
 from omcore.types import JobId
-from tests.support.engines.kit import Engine, attached, spec, until
+from tests.support.engines.kit import Engine, attached, spec
+from tests.support.waiting import until
 
 WORKS = """
 import os, signal, sys, time

@@ -15,7 +15,8 @@ from pathlib import Path
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import OmError
-from tests.support.engines.kit import ADDRESSES, Engine, remove_engines, until
+from tests.support.engines.kit import ADDRESSES, Engine, remove_engines
+from tests.support.waiting import until
 
 
 class SharedEngines:

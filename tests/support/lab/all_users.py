@@ -23,7 +23,8 @@ from omcore.common.paths import find_paths
 from omcore.setup import lab
 from tests.support import covering
 from tests.support.systemkit import GROUP, LIMITED, PASSWD
-from tools.bench.lab import Hosts, wait_for
+from tests.support.waiting import wait_for
+from tools.bench.lab import Hosts
 
 SHARED = "/var/lib/shared"
 _GROUP_OF_NODE2 = GROUP.replace("music:x:2010:ana", "music:x:2010:") + "films:x:2011:ana,bob\ngames:x:2012:ana\n"

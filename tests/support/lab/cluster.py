@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.lab.door import Door
+from tests.support.waiting import wait_for
 
 OMVIEW = (sys.executable, "-P", "-m", "omview")
 SECONDS = 60.0
@@ -114,13 +115,12 @@ class Cluster:
 
     def until(self, job: str, node: str = "node1", **fields: Any) -> dict[str, Any]:
         """Wait until a job is listed with these fields."""
-        deadline = time.monotonic() + SECONDS
-        while time.monotonic() < deadline:
-            found = self.jobs(node).get(job)
-            if found and all(found[key] == value for key, value in fields.items()):
-                return found
-            time.sleep(0.05)  # the CPU is for what is awaited
-        raise AssertionError(f"{job} never had {fields}: {self.jobs(node).get(job)}")
+
+        def listed() -> dict[str, Any]:
+            found = self.jobs(node).get(job, {})
+            return found if found and all(found[key] == value for key, value in fields.items()) else {}
+
+        return wait_for(listed, SECONDS, lambda: f"{job} never had {fields}: {self.jobs(node).get(job)}")
 
     def engine(self, node: str) -> list[str]:
         """PIDs of the engine of a host, as seen there."""

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from omcore.host.linux.proc import tree
 from omcore.setup import lab
 from tests.support.lab.cluster import OMVIEW, counted
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 STATE = "/run/omview-lab/state/omview/*"
 BOOT = "/proc/sys/kernel/random/boot_id"
@@ -29,17 +29,17 @@ class Site:
 
     def away(self, name, script=WRITER, options=""):
         self.sh(f"omview run -d --name {name} --files home {options} -- sh -c '{script}' {name}")
-        eventually(lambda: self.sh(f"cat {name} || true"))
+        wait_for(lambda: self.sh(f"cat {name} || true"))
         self.cluster.migrate(name, "node2")
 
     def task(self, name, script):
         (self.cluster.shared / name).write_text(f"sh -c '{script}' {name}\n")
         self.sh(f"omview run -d --name {name} --files home --only node2 --each {self.cluster.shared / name}")
-        eventually(lambda: self.sh(f"cat {name} || true"))
+        wait_for(lambda: self.sh(f"cat {name} || true"))
 
     def writes(self, name):
         before = self.sh(f"cat {name}")
-        eventually(lambda: self.sh(f"cat {name}") != before)
+        wait_for(lambda: self.sh(f"cat {name}") != before)
 
     def finishes(self, name):
         self.writes(name)

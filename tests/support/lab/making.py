@@ -17,7 +17,7 @@ from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
 from omcore.setup import lab
 from tests.support.lab.cluster import TICKER, Cluster
-from tests.support.lab.netkit import eventually
+from tests.support.waiting import wait_for
 
 
 def shared_directory() -> Iterator[Path]:
@@ -56,7 +56,7 @@ def lab_of_three(
         raise
     made = Cluster(name, shared, mounted)
     try:
-        eventually(lambda: _states(made) == {"up"})  # in a new lab that takes a round of gossip
+        wait_for(lambda: _states(made) == {"up"})  # in a new lab that takes a round of gossip
         yield made
     finally:
         made.close()

@@ -6,9 +6,7 @@ import json
 import select
 import subprocess
 import sys
-import time
 import uuid
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -97,10 +95,3 @@ def ended_well(process: Process) -> str:
     status, out, _ = finish(process)
     assert status == 0, out.decode()[-3000:]
     return out.decode()
-
-
-def eventually(holds: Callable[[], object]) -> None:
-    """Wait for a condition that runs a command on a host, which sets the pace."""
-    deadline = time.monotonic() + SECONDS
-    while not holds():
-        assert time.monotonic() < deadline

@@ -23,6 +23,7 @@ from omcore.pods.control.events import Continued, Ended, Gone, Output, PodEvent,
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodForkServer, PodSpec
 from omcore.types import HomeDoor, JobId, RunSpec
+from tests.support.waiting import until
 
 CRIU = find_criu()
 PYTHON = os.path.realpath(sys.executable)
@@ -97,7 +98,6 @@ class Sink:
         self.ack = True
         self.just_started = False  # its first output may have come with the answer to the start, and counts as new
         self.pod: Pod | None = None
-        self._changed = asyncio.Event()
 
     def __call__(self, event: PodEvent) -> None:
         match event:
@@ -121,18 +121,14 @@ class Sink:
                 self.signals = seq
             case Gone():
                 self.gone = True
-        self._changed.set()
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Wait for the events that make the condition true."""
-        try:
-            async with asyncio.timeout(LIMIT_S):
-                while not condition():
-                    self._changed.clear()
-                    await self._changed.wait()
-        except TimeoutError:
-            got = {stream: (len(data), bytes(data[-200:])) for stream, data in self.got.items() if data}
-            raise AssertionError(f"still so after {LIMIT_S:.0f} s: {got}, {self.ended}, taken {self.taken}") from None
+        await until(condition, LIMIT_S, self._describe)
+
+    def _describe(self) -> str:
+        got = {stream: (len(data), bytes(data[-200:])) for stream, data in self.got.items() if data}
+        return f"{got}, {self.ended}, taken {self.taken}"
 
     async def status(self) -> int:
         """Wait for the end; what came must be the totals."""
@@ -313,7 +309,6 @@ async def count_output(job: Job) -> int:
         if isinstance(event, Output):
             seen = event.offset + len(event.data)
             job.pod.acknowledge("out", seen)
-        job.sink._changed.set()
 
     job.pod._on_event = count
     await job.sink.until(lambda: job.pod.phase == "ended")

@@ -23,11 +23,12 @@ from omcore.scheduling.driver import busy_processes
 from omcore.types import replace
 from tests.support.adoptkit import ASKING, Shell, is_deputy, parent_of, pss_bytes
 from tests.support.engines.balancing import balanced, told
-from tests.support.engines.kit import Engine, attached, seen, spec, until
+from tests.support.engines.kit import Engine, attached, seen, spec
 from tests.support.engines.service import Service, struck_at
 from tests.support.scenes.systemscenes import refused, status_of
 from tests.support.systemkit import ANA, BOB, as_user, credentials, system_cluster, system_engines
 from tests.support.userkit import criu_for_all
+from tests.support.waiting import until
 
 SERVING = "import socket; door = socket.create_server(('127.0.0.1', 0))\n"
 MOST_DEPUTY_BYTES = 8 << 20

@@ -15,8 +15,8 @@ from omcore.host.linux import procfs
 from omcore.pods.control.part import Departure, Streams
 from omcore.pods.control.pod import Pod
 from omcore.shim.protocol import Call
-from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, PYTHON
+from tests.support.waiting import until
 
 PROGRAM = """
 import ctypes, mmap, os, pty, select, signal, socket, struct, sys, threading, tty

@@ -13,7 +13,8 @@ import pytest
 
 from omcore.host.linux import syscalls
 from omcore.shim import mixed_root, view_calls
-from tests.support.scenes.file_service import BASE, SERVER, eventually, main, sh, signal_server, view_for
+from tests.support.scenes.file_service import BASE, SERVER, main, sh, signal_server, view_for
+from tests.support.waiting import wait_for
 
 MOUNTS = {}
 
@@ -118,7 +119,7 @@ def a_covered_file_stays_covered_when_home_replaces_or_removes_it(home, a, b):
     sh("rm conf; echo 3 >conf", home)
     assert (pod.lost(), pod(read, home / "conf"), plain(read, home / "conf")) == ("", "node", "3")
     sh("rm conf", home), pod.lost(), pod.end()
-    eventually(lambda: not plain.lost() and not plain(exists, home / "conf"))
+    wait_for(lambda: not plain.lost() and not plain(exists, home / "conf"))
 
 
 @scene
@@ -236,7 +237,7 @@ def a_job_is_lost_if_home_moves_a_directory_above_its_containers_mount(home, a, 
     pod = Pod(home)
     pod(start_container, home / "above/covered")
     sh("mv above elsewhere", home)
-    eventually(lambda: "above its mount" in pod.lost())
+    wait_for(lambda: "above its mount" in pod.lost())
 
 
 @scene
@@ -247,7 +248,7 @@ def a_disk_may_be_unmounted_but_one_in_use_must_be_back_after_a_reboot(home, a, 
     pod = Pod(home)
     assert [pod(read, home / name / "f") for name in ("ejected", "used")] == ["ejected", "used"]
     syscalls.unmount(str(home / "ejected"))
-    eventually(lambda: not pod.lost() and not pod(exists, home / "ejected/f"))
+    wait_for(lambda: not pod.lost() and not pod(exists, home / "ejected/f"))
     with reboot():
         syscalls.unmount(str(home / "idle"))
     assert (pod.lost(), pod(exists, home / "idle/f")) == ("", False)

@@ -21,6 +21,7 @@ from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.process import SOCKET, ServerTask, ViewTask
 from omcore.host.linux import file_calls, syscalls
 from omcore.shim import view_calls
+from tests.support.waiting import wait_for
 
 BASE, YOUNG_S = Path("/var/tmp"), 0.2
 SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys", "/mnt"), YOUNG_S))
@@ -59,16 +60,10 @@ class Node:
         return self.view.barrier(self.door.grant, 10)
 
 
-def eventually(condition):
-    """Wait for something of which no event tells.  The scene's alarm ends a wait in vain."""
-    while not condition():
-        time.sleep(0.01)
-
-
 def age():
     """Wait until all files that exist are old."""
     (mark := BASE / "mark").touch()
-    eventually(lambda: time.time() > mark.stat().st_ctime + YOUNG_S)
+    wait_for(lambda: time.time() > mark.stat().st_ctime + YOUNG_S)
 
 
 def sh(text, where):

@@ -25,7 +25,8 @@ from omcore.host.linux import file_calls, syscalls
 from omcore.jobs.runner.file_order import BlockingGate
 from omcore.jobs.runner.home_view import HomeView
 from omcore.shim import view_calls
-from tests.support.scenes.file_service import BASE, SERVER, Node, age, eventually, is_locked, main, sh, signal_server
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, is_locked, main, sh, signal_server
+from tests.support.waiting import wait_for
 
 TRAPS = {}
 
@@ -122,7 +123,7 @@ def stalling_mount(home):
             sh("touch disk/. disk/*", home)
             nfs.barrier()
             os.kill(pid, signal.SIGSTOP)
-            eventually(lambda: ") T " in Path(f"/proc/{pid}/stat").read_text())
+            wait_for(lambda: ") T " in Path(f"/proc/{pid}/stat").read_text())
             if file_calls.status(-1, bytes(home / "net"), cached=True).mtime != (home / "disk").stat().st_mtime_ns:
                 return
             os.kill(pid, signal.SIGCONT)
@@ -137,7 +138,7 @@ def stalling_mount(home):
 def waiting(node, script, where):
     """Start a script, and return it when it waits for home."""
     job = subprocess.Popen(["sh", "-c", script], cwd=where, stdout=-1, text=True)
-    eventually(lambda: job.poll() is not None or job.pid in node.view.standing(node.door.grant).waiting)
+    wait_for(lambda: job.poll() is not None or job.pid in node.view.standing(node.door.grant).waiting)
     assert job.poll() is None
     return job
 
@@ -514,14 +515,14 @@ def a_cached_file_that_home_begins_to_map_is_recalled_and_is_cached_again_afterw
 
     (path := home / "f").write_bytes(b"0000")
     age()
-    eventually(lambda: is_cached(b"0000"))
+    wait_for(lambda: is_cached(b"0000"))
     with mapped_at_home(path) as write:
         write(b"0001")
-        eventually(lambda: read_after_barrier(a, path) == b"0001")
+        wait_for(lambda: read_after_barrier(a, path) == b"0001")
         for line in (b"0002", b"0003", b"0004 unmap"):  # the file stays open, so that no event tells of the last
             write(line)
             assert read_after_barrier(a, path) == line[:4]
-    eventually(lambda: is_cached(b"0004"))
+    wait_for(lambda: is_cached(b"0004"))
 
 
 def passes_unasked(node, gate):
@@ -555,7 +556,7 @@ def messages_leave_without_a_barrier_until_the_job_could_have_changed_a_file(hom
     node = Node("sender")
     gate, path = gate_of(node, outward=True), node(home / "f")
     assert path.read_text() == "old"
-    eventually(lambda: lasts(node, gate))
+    wait_for(lambda: lasts(node, gate))
     assert not lasts(node, gate_of(node, outward=False))
     with path.open("r+b", 0) as file, mmap.mmap(file.fileno(), 0) as mapped:
         assert not passes_unasked(node, gate)
@@ -563,13 +564,13 @@ def messages_leave_without_a_barrier_until_the_job_could_have_changed_a_file(hom
             mapped[:] = text
             gate.wait()
             assert (home / "f").read_bytes() == text
-    eventually(lambda: lasts(node, gate))
+    wait_for(lambda: lasts(node, gate))
     with path.open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         assert not lasts(node, gate)
-    eventually(lambda: lasts(node, gate))
+    wait_for(lambda: lasts(node, gate))
     os.kill(node.view.pid(), signal.SIGKILL)
-    eventually(lambda: not is_open(gate))
+    wait_for(lambda: not is_open(gate))
 
 
 def is_open(gate):
@@ -592,7 +593,7 @@ def receive(home):
     node = Node("receiver", independent=True)
     node.ask(view_calls.Begin)
     gate = gate_of(node, outward=False)
-    eventually(lambda: lasts(node, gate))
+    wait_for(lambda: lasts(node, gate))
     assert node(home / "f").read_text() == "old"
     assert not passes_unasked(node, gate)
     for number in range(100):
@@ -608,7 +609,7 @@ def a_disk_can_be_unmounted_when_the_last_job_that_used_it_has_ended(home, a, b)
     sh("mkdir d; echo 1 >d/f; cat d/f; flock d/f true", node(home))
     assert libc.umount(bytes(home))
     (BASE / "lease-unmounting").unlink()
-    eventually(lambda: not libc.umount(bytes(home)))
+    wait_for(lambda: not libc.umount(bytes(home)))
     assert os.listdir(home) == []
 
 
@@ -668,7 +669,7 @@ def a_job_that_waits_for_home_within_execve_can_be_killed(home, a, b):
     job.stdout.readline()
     with server_stopped():
         os.write(job.stdin.fileno(), b"\n")
-        eventually(lambda: a.view.standing(a.door.grant).stalled_s > 0.5)
+        wait_for(lambda: a.view.standing(a.door.grant).stalled_s > 0.5)
         job.kill()
         assert job.wait(20) == -signal.SIGKILL
 
@@ -680,7 +681,7 @@ def the_arrival_of_a_job_syncs_also_the_disks_that_its_node_has_not_used(home, a
         with (home / "net/f").open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
             pages[:], expires = b"new", time.monotonic() + 25  # after 30 s the kernel writes a page back by itself
             a.ask(lambda grant: view_calls.Barrier(grant, arriving=True))
-            eventually(lambda: (home / "disk/f").read_text() == "new")
+            wait_for(lambda: (home / "disk/f").read_text() == "new")
             assert time.monotonic() < expires
 
 
@@ -717,10 +718,10 @@ def the_jobs_of_a_view_end_if_it_is_killed_while_a_notice_waits_for_them(home, a
         source.seek(3 << 20), os.fstat(source.fileno())
         with server_stopped():
             jobs = [subprocess.Popen(["head", "-c1"], stdin=source, stderr=subprocess.DEVNULL)]
-            eventually(lambda: node.view.standing(node.door.grant).view_stalled_s)
+            wait_for(lambda: node.view.standing(node.door.grant).view_stalled_s)
             jobs.append(subprocess.Popen(["/bin/echo"], stdout=sink, stderr=subprocess.DEVNULL))
-            eventually(lambda: jobs[1].pid in node.view.standing(node.door.grant).waiting)
-            eventually(lambda: any(") D " in (thread / "stat").read_text() for thread in threads.iterdir()))
+            wait_for(lambda: jobs[1].pid in node.view.standing(node.door.grant).waiting)
+            wait_for(lambda: any(") D " in (thread / "stat").read_text() for thread in threads.iterdir()))
             os.kill(node.view.pid(), signal.SIGKILL)
             assert [job.wait(20) for job in jobs] == [1, 1]
         for file in (source, sink):

@@ -19,6 +19,7 @@ from omcore.config import Config
 from omcore.engine.node.node import Node
 from omcore.errors import OmError
 from omcore.types import ClusterView, NodeState
+from tests.support.waiting import first_of
 
 
 async def engine(root: Path, name: str, address: str) -> Node:
@@ -31,10 +32,8 @@ async def engine(root: Path, name: str, address: str) -> Node:
 
 
 async def until(node: Node, true: Callable[[ClusterView], bool]) -> None:
-    async with asyncio.timeout(40), await connect(node.places.socket) as face:
-        async for view in face.snapshots():
-            if true(view):
-                return
+    async with await connect(node.places.socket) as face:
+        await first_of(face.snapshots(), true)
 
 
 def up(*names: str) -> Callable[[ClusterView], bool]:

@@ -23,9 +23,10 @@ from omcore.protocol import requests
 from omcore.types import Pace, ProcKey, Resources, replace
 from tests.support import queuekit
 from tests.support.engines.faults import state_at
-from tests.support.engines.kit import meet, spec, until
+from tests.support.engines.kit import meet, spec
 from tests.support.engines.shared import left_on
 from tests.support.recoverykit import Job, power_off
+from tests.support.waiting import until
 
 LARGE = "memory = os.urandom(40 << 20)"
 LOCKS = f"import fcntl; fcntl.flock(locked := open('locked', 'w'), fcntl.LOCK_EX); {LARGE}"

@@ -21,9 +21,10 @@ from omcore.keys.keys import CLUSTER_KEY
 from omcore.protocol import messages, requests
 from omcore.runtime import cpu_shares, user_shares
 from omcore.types import JobId, JobState, ProcKey, replace
-from tests.support.engines.kit import Engine, attached, ended, until
+from tests.support.engines.kit import Engine, attached, ended
 from tests.support.scenes.systemscenes import everything, process_of, refused, running
 from tests.support.systemkit import ANA, BOB, ROOT, SHUT, as_user, job_spec, omview, system_cluster
+from tests.support.waiting import until
 
 WWW = 33
 SECRET = "sleep 600; : --password=hunter"

@@ -21,8 +21,9 @@ from omcore.jobs.runner.home_view import view_for
 from omcore.moves.driver.file_servers import FileServers, Given
 from omcore.protocol import requests
 from omcore.types import replace
-from tests.support.engines.kit import attached, until
+from tests.support.engines.kit import attached
 from tests.support.systemkit import ANA, BOB, as_child, as_user, credentials, job_spec, system_cluster, system_engines
+from tests.support.waiting import until
 
 MUSIC = 2010
 

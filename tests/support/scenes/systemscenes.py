@@ -31,8 +31,9 @@ from omcore.protocol import messages, requests
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.setup.local.doctor_security import _engine_lines, file_lines
 from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, Resources, replace
-from tests.support.engines.kit import attached, until
+from tests.support.engines.kit import attached
 from tests.support.systemkit import ANA, BOB, ROOT, SHUT, as_child, as_user, credentials, job_spec, system_engines
+from tests.support.waiting import until
 
 TELL = "grep -E '^(Uid|Gid|Groups|Cap|NoNew)' /proc/self/status | tr '\\n' ' '; grep 'open files' /proc/self/limits"
 WHO = f"for i in 1 2 3; do {TELL}; read x; done; exit 7"

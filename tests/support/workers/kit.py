@@ -16,7 +16,8 @@ from omcore.forwarding import fuse
 from omcore.host.forking.client import OPTIONS
 from omcore.protocol import requests
 from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
-from tests.support.engines.kit import attached, spec, until
+from tests.support.engines.kit import attached, spec
+from tests.support.waiting import until
 
 PROGRAMS = Path(__file__).with_name("programs")
 needs_forwarding = pytest.mark.skipif(

@@ -10,7 +10,8 @@ from omcore.capture.kinds.signals import early_signals, ignored_traps
 from omcore.capture.kinds.signals.stop_reports import StopReports
 from omcore.capture.tracing import stops
 from omcore.host.linux import kernel, procfs
-from tests.support.capturekit import encoded, tree, until
+from tests.support.capturekit import encoded, tree
+from tests.support.waiting import wait_for
 
 
 def test_a_thread_is_restored_with_all_signals_blocked_but_sigcont(images):
@@ -75,7 +76,7 @@ def test_a_child_that_handles_its_stop_signal_by_now_does_not_get_it(children):
     assert not pod_processes.pending(family.pid, signal.SIGTSTP)
     assert int(procfs.status(family.pid)["SigBlk"], 16) == 0
     os.kill(family.pid, signal.SIGCONT)
-    until(lambda: procfs.state(family.pid) in "SZ")
+    wait_for(lambda: procfs.state(family.pid) in "SZ")
     assert procfs.state(family.pid) == "S"
 
 

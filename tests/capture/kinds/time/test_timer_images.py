@@ -12,7 +12,8 @@ from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.signal_timers import SignalTimers
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import CallFailed
-from tests.support.capturekit import encoded, siginfo, tree, until
+from tests.support.capturekit import encoded, siginfo, tree
+from tests.support.waiting import wait_for
 
 REAL, POSIX, BY_TIMER = 1, 4, -2
 QUEUED = 40  # a real-time signal
@@ -42,7 +43,7 @@ def with_timer(children, number, when="0, 1", clock=time.CLOCK_MONOTONIC, flags=
 
 def expired(children, number):
     child = with_timer(children, number)
-    until(lambda: pod_processes.pending(child.pid, number))
+    wait_for(lambda: pod_processes.pending(child.pid, number))
     return child.stop().pid
 
 

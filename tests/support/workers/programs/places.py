@@ -56,7 +56,7 @@ def outcome(call, *arguments):
 def relatives():
     me, session = os.getpid(), os.getsid(0)
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGRTMIN])
-    living, dead = subprocess.Popen(["sleep", "99"]), subprocess.Popen(["true"])
+    living, dead = subprocess.Popen(["sleep", "infinity"]), subprocess.Popen(["true"])
     dead.wait()
 
     def work():
