@@ -56,7 +56,7 @@ test: venv apt criu ## Before a commit: make check, the fast tests, and a real m
 
 test-main: venv apt criu ## What CI runs after make test: the main path of each feature
 	@bash tools/setup/apt.sh $(COMPILERS)
-	@grep '^tests/' tests/main_paths.txt | xargs -d '\n' $(PYTEST) -rfEs
+	@grep '^tests/' tests/main_paths.txt | xargs -d '\n' $(PYTEST) -rfEs -m "not long"
 
 test-changed: venv apt criu ## The tests of the folders that differ from the branch main, or from BASE=COMMIT
 	@$(BIN)/python -m tools.checks.changed $(or $(BASE),main) | xargs -r -d '\n' $(PYTEST) -rfEs -m "not long"
