@@ -18,6 +18,7 @@ from typing import Any
 
 PAGE, PAGES = 4096, 256
 SIZE = PAGE * PAGES
+CHANGING = 8  # regions of each thread; if all changed, a copy on a busy machine would be outrun, and rightly given up
 PRIVATE, SHARED, FIXED = 0x22, 0x21, 0x10
 MADV_FREE = 8  # conda's Python lacks the name
 libc = ctypes.CDLL(None, use_errno=True)
@@ -84,7 +85,7 @@ class Region:
 
 
 def change(regions: list[Region]) -> None:
-    one, other = random.sample(regions, 2)
+    one, other = random.sample(regions[:CHANGING], 2)
     dice = random.random()
     if dice < 0.96:
         random.choice((one.write, one.read_into, one.drop, one.free_and_reuse))(random.randrange(PAGES))
