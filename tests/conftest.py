@@ -51,6 +51,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--shuffle", metavar="SEED", help="run the files, and the tests of each, in this seed's order")
 
 
+def pytest_terminal_summary(terminalreporter, config: pytest.Config) -> None:
+    if seed := config.option.shuffle:
+        terminalreporter.write_line(f"The order was that of --shuffle {seed}.")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Write bytecode even under PYTHONDONTWRITEBYTECODE: compiling is most of a collection, and of a shim's start."""
     sys.dont_write_bytecode = False

@@ -44,7 +44,7 @@ def chosen_for(file: str) -> set[str]:
 
 
 def main(base: str) -> None:
-    """Print the tests, and name on standard error the code that has no folder of tests."""
+    """Print the tests, and tell on standard error which they are, and which code has none."""
     chosen = {file: chosen_for(file) for file in changed_files(base)}
     for file, tests in chosen.items():
         if file.endswith(".py") and not tests:
@@ -52,6 +52,7 @@ def main(base: str) -> None:
     if not any(chosen.values()):
         print(f"no folder of tests belongs to the changes since {base}", file=sys.stderr)
     for path in sorted(set().union(*chosen.values())):
+        print(f"testing {path}", file=sys.stderr)
         print(path)
 
 

@@ -1,4 +1,4 @@
-"""Every test of the face sees the same terminal, whatever the real one is."""
+"""Every test of the face sees the same terminal and keys, whatever came before it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,15 @@ import time
 from collections.abc import Iterator
 
 import pytest
+
+from omview import commands
+
+
+@pytest.fixture(autouse=True)
+def _usual_keys() -> Iterator[None]:
+    """An app installs its user's keys for the whole process."""
+    yield
+    commands.use(commands.COMMANDS)
 
 
 @pytest.fixture(autouse=True)
