@@ -25,7 +25,7 @@ STYLES = {Verdict.YES: "good", Verdict.LOSS: "busy", Verdict.NO: "bad"}
 @click.option("--to", metavar="NODE", help="Only this node (a name, a number, or `home`).")
 @click.option("--files", type=click.Choice(FILES), help="As for omview migrate (default: the job's setting).")
 @click.option("--tcp", type=click.Choice(["refuse", "close"]), help="As for omview migrate.")
-@click.option("--lazy/--plain", default=None, help="As for omview migrate.")
+@click.option("--lazy/--plain", default=None, help="Accepted as by omview migrate; the answer is the same.")
 @as_json
 def can_move(
     what: str, name: str | None, to: str | None, files: Files | None, tcp: str | None, lazy: bool | None, as_json: bool

@@ -80,7 +80,8 @@ Attempt = Callable[[Accepted], Awaitable[MoveResult]]
 @click.option(
     "--lazy/--plain",
     default=None,
-    help="Ask for the shortest safe freeze, a copy ahead, despite --freeze and --no-ahead; --plain does not.",
+    help="Ask for the shortest safe freeze, a copy ahead, despite --freeze and --no-ahead. "
+    "--plain, the default, obeys those.",
 )
 @click.option(
     "--freeze",
