@@ -104,11 +104,11 @@ def test_what_a_job_has_open_is_fetched_for_its_move(home):
     wait_for(lambda: int(home.cluster.on("node2", "sh", "-c", cached).stdout) > 200_000)
 
 
-def test_a_write_that_fails_late_fails_the_job_and_is_named(home):
+def test_a_write_that_fails_late_loses_the_job_and_is_named(home):
     home.mount_small_disk()
     careless = "import os; os.write(os.open('small/out', os.O_WRONLY | os.O_CREAT), bytes(100_000))"
     done = home.attempt(f'{RUN} --on node2 -- python3 -c "{careless}"')
-    assert done.returncode == 1
+    assert done.returncode == 255
     assert "small/out could not be written at home: No space left on device" in done.stderr
 
 

@@ -245,14 +245,6 @@ def a_lock_moves_without_a_gap(home, a, b):
 
 
 @scene
-def a_late_error_is_recorded_for_its_job(home, a, b):
-    syscalls.mount("small", str(home), "tmpfs", 0, "size=64k")
-    node = Node("late")
-    assert "1" in sh("head -c 1M /dev/zero >f || echo 1", node(home))
-    assert "No space left" in node.barrier().late_error
-
-
-@scene
 def a_fenced_job_cannot_write_and_loses_its_locks(home, a, b):
     node = Node("fenced")
     SERVER.grant("another", (0, 1), "fenced", BASE / "lease-another", "127.0.0.1")

@@ -264,7 +264,7 @@ def a_mapping_that_is_larger_than_the_cache_rewrites_a_file(home, a, b):
         file.truncate(len(data))
         with mmap.mmap(file.fileno(), 0) as pages:
             pages[:] = data
-    assert (node.barrier().late_error, (home / "f").read_bytes() == data) == ("", True)
+    assert (node.barrier().lost, (home / "f").read_bytes() == data) == ("", True)
 
 
 @scene
@@ -358,7 +358,7 @@ def a_full_disk_at_the_node_costs_only_speed(home, a, b):
     assert [sh(work, node(home)) for _ in range(2)] == [sh(work, home)] * 2
     with node(home / "big").open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
         pages[:] = bytes(len(pages))
-    assert (node.barrier().late_error, any((home / "big").read_bytes())) == ("", False)
+    assert (node.barrier().lost, any((home / "big").read_bytes())) == ("", False)
 
 
 @scene

@@ -27,7 +27,7 @@ from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
-_EXECUTES, _FROM_MAPPING = 0x20, 1
+_EXECUTES, _FROM_MAPPING, _KEEP_SIZE = 0x20, 1, 1
 _MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
 _REST_S = 5.0
 _LIBRARY = re.compile(rb"\.so(\.\d+)*$")
@@ -160,6 +160,8 @@ class Files:
             if node.frozen is not None:
                 raise failure(errno.ESTALE)
             handle.guest = self._guests.acting(handle.thread)
+            if handle.flags & os.O_TRUNC:
+                await self._link.await_writes(handle.guest)
             await self._open_at_home(handle, by_key)
             node.contested &= len(node.handles) > 1  # what has happened until now concerns no mapping
             if handle.flags & os.O_TRUNC:
@@ -292,7 +294,8 @@ class Files:
                 handle.begun = data
                 self._loop.later(_REST_S, partial(self._send_begun, handle, data))
                 return struct.pack("<I4x", size)
-        written = self._send(handle, wire.Write(number, None if appends else offset, data, before))
+        is_awaited = bool(flags & os.O_DSYNC) and not mapped
+        written = self._send(handle, wire.Write(number, None if appends else offset, data, before), is_awaited)
         if direct or appends:
             node.paged |= not direct
             self._nodes.drop_pages(node)
@@ -300,7 +303,7 @@ class Files:
             node.paged = True
         if direct and node.outdated in self._nodes.page_notices.due:
             await self._nodes.page_notices.settled(node.volume)
-        if flags & os.O_DSYNC or written.done:
+        if is_awaited or written.done:
             await written
         while self._behind[node.volume] > _MOST_BEHIND and not (mapped and self.syncing):
             await finished([self._writes[node.volume][0]])
@@ -313,7 +316,8 @@ class Files:
             self._send(handle, wire.Write(handle.number, None, data))
             self._nodes.drop_pages(handle.node)
 
-    def _send(self, handle: OpenHandle, write: wire.Write) -> Future[wire.Answer]:
+    def _send(self, handle: OpenHandle, write: wire.Write, is_awaited: bool = False) -> Future[wire.Answer]:
+        """Unless the program waits for the answer, an error comes too late for it."""
         node, cost = handle.node, max(_LEAST_WRITE, len(write.data))
         end = wire.NO_END if write.offset is None else write.offset + len(write.data)
         node.reach = max(end, node.reach if node.writes else 0 if node.sure else wire.NO_END)
@@ -329,10 +333,13 @@ class Files:
             self._behind[node.volume] -= cost
             while writes and writes[0].done:
                 writes.popleft()
-            self._note_error(handle, written)
             self._nodes.new_content(node)
             if written.error is None:
                 self._nodes.learn(written.result().facts, own=True)
+            elif is_awaited:
+                self._forget_written(node)
+            else:
+                self._note_error(handle, written)
 
         written.then(answered)
         return written
@@ -343,10 +350,13 @@ class Files:
 
     def _fail(self, handle: OpenHandle, number: int) -> None:
         handle.error = handle.error or number
-        self._nodes.doubt(handle.node)
-        self._nodes.drop_pages(handle.node)
+        self._forget_written(handle.node)
         if handle.guest is not None:
             handle.guest.fail_late(handle.node.shown(), number)
+
+    def _forget_written(self, node: KnownFile) -> None:
+        self._nodes.doubt(node)
+        self._nodes.drop_pages(node)
 
     async def flush(self, call: KernelRequest) -> bytes:
         self._send_begun(handle := self._handle(call))
@@ -381,10 +391,13 @@ class Files:
     async def fallocate(self, call: KernelRequest) -> bytes:
         number, offset, size, mode = struct.unpack_from("<QqqI", call.body)
         node = (handle := self.handles[number]).node
+        destroys = mode & ~_KEEP_SIZE
+        if destroys and handle.guest is not None:
+            await self._link.await_writes(handle.guest)
         answer = await self._link.ask(node.volume, wire.Allocate(number, mode, offset, size), handle.guest)
         self._nodes.learn(answer.facts, own=True)
         self._nodes.new_content(node)
-        if node.twin and mode > 1:
+        if node.twin and destroys:
             node.twin.forget(offset, size)
         return b""
 

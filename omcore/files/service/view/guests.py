@@ -21,7 +21,7 @@ class Guest:
 
     def __init__(self, grant: str) -> None:
         self.grant = grant
-        self.late_error = self.lost = ""
+        self.lost = ""
         self.pods, self.abandoned, self.used = 0, False, time.monotonic()
         self.attached = self.unused = False  # see `first_use.py`
         self.last_restored = 0  # its handles up to this number were opened by its restore
@@ -33,8 +33,8 @@ class Guest:
         self.lost = self.lost or reason
 
     def fail_late(self, what: str, number: int | None) -> None:
-        """Record an error that the job may never see."""
-        self.late_error = self.late_error or f"{what} could not be written at home: {os.strerror(number or errno.EIO)}"
+        """Lose the job, which takes a write for done that has failed."""
+        self.lose(f"{what} could not be written at home: {os.strerror(number or errno.EIO)}")
 
 
 class Guests:

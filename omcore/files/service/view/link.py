@@ -19,7 +19,7 @@ from omcore.files.home_channel import Broken, SealedConnection, Session
 from omcore.files.service import doors, wire
 from omcore.files.service.process import in_thread
 from omcore.files.service.view.guests import Guest
-from omcore.files.service.view.loop import Future, Loop, guarded
+from omcore.files.service.view.loop import Future, Loop, finished, guarded
 from omcore.files.service.window import WINDOW, cost
 from omcore.shim.view_calls import Admit
 
@@ -81,6 +81,14 @@ class Link:
         if self._session is None:
             self._begin()
         return asked
+
+    async def await_writes(self, guest: Guest) -> None:
+        """Wait until home has answered a guest's writes.  Call it before a change that destroys data.
+
+        If one of them fails, the guest is lost by then, and `ask` refuses that change.
+        """
+        own = (asked for asked in self.asked.values() if asked.guest is guest)
+        await finished(asked for asked in own if isinstance(asked.call, wire.Write))
 
     def _submit(self, asked: Asked, its_turn: bool = False) -> None:
         """Serials count in the order of sending, so a request that has waited gets a new one."""

@@ -92,7 +92,7 @@ class View:
         removed = not os.path.exists(os.path.join(self._task.place, process.SOCKET))
         owed = {asked.guest for asked in self._link.asked.values()}
         for guest in list(guests.values()):
-            patience = _REMEMBER_TROUBLE_S if guest.lost or guest.late_error or guest in owed else _AWAIT_POD_S
+            patience = _REMEMBER_TROUBLE_S if guest.lost or guest in owed else _AWAIT_POD_S
             if not guest.pods and (removed or guest.abandoned or now > guest.used + patience):
                 del guests[guest.grant]
         self._recovery.remember()
@@ -331,7 +331,6 @@ class View:
         waiting = [call for call in calls if self._guests.of(call.thread) is guest]
         now = time.monotonic()
         return Standing(
-            late_error=guest.late_error,
             lost=guest.lost,
             stalled_s=now - min((call.since for call in waiting), default=now),
             waiting=tuple(call.thread for call in waiting),

@@ -167,6 +167,8 @@ class NameRequests:
     async def setattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         valid, handle, size, atime, mtime, atime_ns, mtime_ns, mode, uid, gid = _SETATTR.unpack_from(call.body)
+        if valid & _SIZE:
+            await self._link.await_writes(self._guests.acting(call.thread))
         if node.frozen is not None:
             raise failure(errno.ESTALE)
         if os.getuid():  # the job can only name the group that it sees on every file, as `cp -p` and `sed -i` do
@@ -280,6 +282,7 @@ class NameRequests:
 
     async def remove(self, call: KernelRequest) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
+        await self._link.await_writes(self._guests.acting(call.thread))
         self.points.check_change((directory, name))
         removed = self._about_to_lose(directory, name)
         change = wire.Remove(directory.place(), name, call.request.operation == fuse.RMDIR)
@@ -297,6 +300,7 @@ class NameRequests:
             raise failure(errno.EINVAL)
         old, new = self._nodes.of(call), self._nodes.of(call, *struct.unpack_from("<Q", call.body))
         name, new_name = call.request.names(16 if has_flags else 8)
+        await self._link.await_writes(self._guests.acting(call.thread))
         self.points.check_change((old, name), moves=flags != _EXCHANGE)
         self.points.check_change((new, new_name))
         moved, replaced = self._about_to_lose(old, name), self._about_to_lose(new, new_name)

@@ -1,0 +1,23 @@
+"""The file service under races and faults; the scenes are in `tests/support/scenes/file_faults.py`."""
+
+import pytest
+
+from tests.files.service_kit import may_mount, troubles_of
+from tests.support.scenes.file_faults import FAULTS
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.long,
+    pytest.mark.shares_engines,
+    may_mount,
+]
+
+
+@pytest.fixture(scope="module")
+def troubles():
+    return troubles_of("file_faults", FAULTS)
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_through_the_service(troubles, name):
+    assert not troubles[name], troubles[name]
