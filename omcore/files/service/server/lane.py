@@ -177,7 +177,7 @@ class Lane:
         except Exception:
             traceback.print_exc()
             answer = wire.Answer(error=errno.EIO)
-        peer.answer(request, answer)
+        self.loans.answer_in_order(peer, request, answer)
 
     def _to_sync(self, peer: Peer, what: int | wire.Place) -> int:
         if isinstance(what, int):

@@ -22,7 +22,19 @@ import msgspec
 from omcore.files.service.server.mappers import Mapped
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Handle, LaneHandles, is_directory
-from omcore.files.service.wire import ATTRIBUTES, CONTENT, GONE, Facts, Key, Place, Recall, Stamp, failure
+from omcore.files.service.wire import (
+    ATTRIBUTES,
+    CONTENT,
+    GONE,
+    Answer,
+    Facts,
+    Key,
+    Place,
+    Recall,
+    Request,
+    Stamp,
+    failure,
+)
 from omcore.host.linux import file_calls, procfs, syscalls
 
 _MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _ARRIVED, _SELF = 2, 4, 8, 0x3C0, 0x180, 0xC00
@@ -74,6 +86,7 @@ class Loans:
         self._read: dict[Item, tuple[int, int]] = {}  # while they may have been mapped: the ctime, and the time
         self._read_bytes = 0
         self._acting: tuple[Peer, Key] | None = None
+        self._copies: tuple[Peer, list[Recall]] | None = None  # of the recalls that one peer gets
         self.borrowers: Counter[Peer] = Counter()
         try:
             self.inotify = syscalls.inotify()
@@ -240,12 +253,31 @@ class Loans:
         for peer, told in item.told.items():
             if told < what and (peer, item.key) != self._acting:
                 item.told[peer] = what
-                peer.send(Recall(what, item.key))
+                self._send(peer, Recall(what, item.key))
 
     def _recall_name(self, loan: Loan, name: bytes) -> None:
         if name in loan.names:
             self.forget_name(loan, name)
-            loan.peer.send(Recall(GONE, loan.place.key, name))
+            self._send(loan.peer, Recall(GONE, loan.place.key, name))
+
+    def _send(self, peer: Peer, recall: Recall) -> None:
+        peer.send(recall)
+        if self._copies and self._copies[0] is peer:
+            self._copies[1].append(recall)
+
+    def answer_in_order(self, peer: Peer, request: Request, answer: Answer) -> None:
+        """Send an answer after the recalls of all that has happened while it was made.
+
+        They follow it once more, since it may lend what they take back.
+        """
+        self._copies = peer, (recalls := list[Recall]())
+        try:
+            self.drain()
+        finally:
+            self._copies = None
+            peer.answer(request, answer)
+        for recall in recalls:
+            peer.send(recall)
 
     def is_quiet(self, mapped: Mapped) -> bool:
         """Return whether `drain`, `compare` and `recall_mapped` could find nothing."""

@@ -235,6 +235,7 @@ class Files:
         handle.guest, handle.at_home = guest, True
         call.undo.append(partial(self._close, handle))
         named = name is not None and self._nodes.bind(directory, answer.entries[1]) is node
+        self._nodes.made(directory, name or b"")
         return self._nodes.entry(call, node, named) + self._opened(handle)
 
     async def read(self, call: KernelRequest) -> bytes:

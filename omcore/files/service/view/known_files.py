@@ -7,7 +7,8 @@ import itertools
 import os
 import stat
 import struct
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 import msgspec
@@ -18,12 +19,13 @@ from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.kernel import KernelRequest, Mount, Notifier
 from omcore.files.service.view.loop import Future, Loop
 from omcore.files.service.view.names_ahead import NamesAhead
+from omcore.files.service.view.order import LONG_TERM_S, SHORT_TERM_S, Order, Stale, may_last
 from omcore.files.service.view.twin import Twin
 from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
 from omcore.forwarding import fuse
 
 _MOST_MISSING = 256
-_ATTRIBUTES, _ENTRY = struct.Struct("<3Q3q10I"), struct.Struct("<4Q8x")
+_ATTRIBUTES, _ENTRY = struct.Struct("<3Q3q10I"), struct.Struct("<3Q8xI4x")
 
 
 class Content(msgspec.Struct, frozen=True):
@@ -45,7 +47,7 @@ class Listing:
         self.children: dict[bytes, KnownFile] = {}
         self.entries: list[tuple[bytes, int, int, int]] | None = None  # all of them, as readdir() tells them
         self.undecided: set[bytes] = set()  # among the entries, but not lent
-        self.missing: set[tuple[Mount, bytes]] = set()  # names whose absence the kernel may remember
+        self.missing: dict[tuple[Mount, bytes], float] = {}  # names whose absence the kernel may remember, since when
         self.asking: Future[None] | None = None
         self.tried = self.large = False
         self.misses = 0
@@ -57,8 +59,9 @@ class KnownFile:
     """A file of home's."""
 
     __slots__ = (
-        "content", "contested", "facts", "frozen", "gone", "grown", "handles", "known", "last", "listing", "mounted",
-        "names", "number", "outdated", "ours", "paged", "reach", "running", "sure", "suspect", "twin", "writes",
+        "content", "contested", "facts", "frozen", "gone", "grown", "handles", "known", "last", "listing",
+        "long_term", "mounted", "names", "number", "outdated", "ours", "paged", "reach", "running", "sure", "suspect",
+        "twin", "writes",
     )  # fmt: skip
 
     def __init__(self, number: int, facts: Facts) -> None:
@@ -74,6 +77,7 @@ class KnownFile:
         self.running = self.writes = 0  # programs that run from it; writes that home has not answered
         self.reach = 0  # where the furthest of those writes ends; NO_END if only home can tell
         self.gone = self.outdated = 0  # the notices about its last lost name, and about its pages
+        self.long_term = -float("inf")  # when the kernel was last given a name of it for long
         self.grown = 0  # the size that another machine has given it while it was open, until the kernel has that
         self.paged = False  # the kernel may have pages
         self.suspect = False  # it has changed, and its stamp may not show that
@@ -144,6 +148,7 @@ class Nodes:
     root: KnownFile
     endangered: Callable[[KnownFile], object]
     renamed: Callable[[KnownFile], object]
+    find: Callable[[KnownFile, bytes], Awaitable[object]]
     keeps: Callable[[tuple[KnownFile, bytes]], bool]  # these three: see `MountPoints`
     meet: Callable[[tuple[KnownFile, bytes], Facts, bool], None]
     changed: Callable[[KnownFile], None]
@@ -153,6 +158,7 @@ class Nodes:
         self.by_key: dict[Key, KnownFile] = {}
         self.by_number: dict[int, KnownFile] = {}
         self.page_notices, self.name_notices = Notifier(loop), Notifier(loop)
+        self.page_order, self.name_order = Order(loop, self.page_notices), Order(loop, self.name_notices)
         self.written: set[KnownFile] = set()  # home cannot tell their changes from another's at the same instant
         self.home_ids = os.getuid(), os.getgid()
         self._own_ids = self.home_ids
@@ -202,6 +208,7 @@ class Nodes:
             node.suspect = True  # a write through a mapping may leave the stamp as it is
             self.new_content(node)
             self.drop_pages(node)
+            self.page_order.add(node.volume, node.number, Stale(node.outdated, LONG_TERM_S))
             self.endangered(node)
 
     def doubt(self, node: KnownFile) -> None:
@@ -213,8 +220,15 @@ class Nodes:
         for mount in node.known:
             mount.drop_attributes(node.number)
         while node.listing and node.listing.missing:
-            mount, name = node.listing.missing.pop()
-            self.name_notices.post(node.volume, partial(mount.drop_name, node.number, name, only_expire=True))
+            (mount, name), since = node.listing.missing.popitem()
+            if may_last(since):
+                expire = partial(mount.drop_name, node.number, name, only_expire=True)
+                stale = Stale(self.name_notices.post(node.volume, expire), LONG_TERM_S, partial(self.find, node, name))
+                self.name_order.add(node.volume, (node.number, name), stale)
+
+    def made(self, directory: KnownFile, name: bytes) -> None:
+        """Note that the kernel has made a name, and so no longer takes it for missing."""
+        self.name_order.discard(directory.volume, (directory.number, name))
 
     def drop_pages(self, node: KnownFile) -> None:
         """Have the kernel drop a file's pages soon."""
@@ -295,7 +309,7 @@ class Nodes:
         directory.listing.entries = None
         node.names.remove((directory, name))
         if tell and node.known and not is_kept:
-            node.gone = self.tell_gone(directory, name)
+            node.gone = self.tell_gone(directory, name, node)
         if node.frozen is None:
             self.doubt(node)
             if tell:
@@ -303,10 +317,13 @@ class Nodes:
         if node is not keep:
             self.release(node)
 
-    def tell_gone(self, directory: KnownFile, name: bytes) -> int:
-        """Have the kernel forget a name soon, and return the number of that notice."""
+    def tell_gone(self, directory: KnownFile, name: bytes, node: KnownFile | None) -> int:
+        """Have the kernel forget a name of a node before its next answer, and return the number of that notice."""
         notices = [partial(mount.drop_name, directory.number, name) for mount in directory.known]
-        return max((self.name_notices.post(directory.volume, notice) for notice in notices), default=0)
+        last = max((self.name_notices.post(directory.volume, notice) for notice in notices), default=0)
+        term_s = LONG_TERM_S if node is None or may_last(node.long_term) else SHORT_TERM_S
+        self.name_order.add(directory.volume, last, Stale(last, term_s))
+        return last
 
     def release(self, node: KnownFile) -> None:
         """Drop a node if nothing keeps it.  A borrowed directory waits for the next sweep."""
@@ -352,21 +369,30 @@ class Nodes:
             self.release(node)
         return returned
 
-    def entry(self, call: KernelRequest, node: KnownFile, lent: bool = True) -> bytes:
-        """Return the answer to a lookup.  Its attributes are not for keeping, since a recall could come too early."""
+    def entry(self, call: KernelRequest, node: KnownFile, lent: bool, held: bool = False) -> bytes:
+        """Return the answer to a lookup.  Its attributes are not for keeping, since a recall could come too early.
+
+        A `held` name has no term, so that the mounts on it outlast the view.
+        """
         node.known[call.mount] = node.known.get(call.mount, 0) + 1
         call.undo.append(partial(self.forget, call.mount, node, 1))
-        lasts = lent and not (stat.S_ISFIFO(node.facts.mode) and not node.ours)
-        return _ENTRY.pack(node.number, 0, fuse.FOR_EVER if lasts else 0, 0) + self.attributes(call.mount, node)
+        if not lent or (stat.S_ISFIFO(node.facts.mode) and not node.ours):
+            term_s = 0.0
+        elif held or self.of(call).facts.old:
+            term_s, node.long_term = fuse.FOR_EVER if held else LONG_TERM_S, time.monotonic()
+        else:
+            term_s = SHORT_TERM_S
+        return _entry(node.number, term_s) + self.attributes(call.mount, node)
 
     def absence(self, mount: Mount, directory: KnownFile, name: bytes) -> bytes | None:
         """Return the answer to a lookup with which the kernel remembers that a name is missing, if it may."""
         listing, facts = self.listing(directory), directory.facts
         is_lent = listing.entries is not None and name not in listing.undecided and directory.sure
-        if not (mount.can_expire and is_lent and facts.old and facts.watched and len(listing.missing) < _MOST_MISSING):
+        has_room = len(listing.missing) < _MOST_MISSING or (mount, name) in listing.missing
+        if not (mount.can_expire and is_lent and facts.old and facts.watched and has_room):
             return None
-        listing.missing.add((mount, name))
-        return _ENTRY.pack(0, 0, fuse.FOR_EVER, 0) + bytes(_ATTRIBUTES.size)
+        listing.missing[mount, name] = time.monotonic()
+        return _entry(0, LONG_TERM_S) + bytes(_ATTRIBUTES.size)
 
     def attributes(self, mount: Mount, node: KnownFile, least_size: int = 0) -> bytes:
         """Return a file's facts in the kernel's form."""
@@ -384,6 +410,10 @@ class Nodes:
 def inode(mount: Mount, volume: int, number: int) -> int:
     """Return home's inode number, but one that cannot collide for a volume that has no mount of its own here."""
     return number if volume == mount.volume else number ^ (volume & 0x3FFFFF | 1 << 22) << 40
+
+
+def _entry(number: int, term_s: float) -> bytes:
+    return _ENTRY.pack(number, 0, int(term_s), int(term_s % 1 * 1e9))
 
 
 def _lasting_name(facts: Facts) -> str:

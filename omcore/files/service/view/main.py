@@ -39,6 +39,8 @@ _IDLE_S, _AWAIT_POD_S, _REMEMBER_TROUBLE_S, _TICK_S, _WATCH_S = 10.0, 60.0, 3600
 _MOST_MOUNTS, _FIND_MOUNTS_S = 200, 3.0
 _MOST_QUEUED = 10_000  # more than can have been queued when a barrier begins
 _CLEANING_UP = (fuse.RELEASE, fuse.RELEASEDIR, fuse.FLUSH)
+_TELLING_NOTHING = (*_CLEANING_UP, fuse.WRITE)
+_HOLDING_PAGES = (fuse.READ, fuse.OPEN, fuse.SETATTR, fuse.FALLOCATE, fuse.FSYNC)  # notices about pages wait for them
 
 
 class View:
@@ -65,7 +67,7 @@ class View:
         barriers.serve_all, barriers.sync = self._serve_all, lambda mount: self._order(mounter.SYNC, mount.path)
         locks.barrier = barriers.full
         link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._begun
-        nodes.endangered, nodes.renamed = files.endangered, self._renamed
+        nodes.endangered, nodes.renamed, nodes.find = files.endangered, self._renamed, names.find
         nodes.keeps, nodes.meet, nodes.changed = points.keeps, points.meet, points.changed
         points.follow, guests.pod_ended = barriers.follow, points.end
         self._directories = DirectoryLocks(loop, nodes, names, guests)
@@ -97,6 +99,8 @@ class View:
                 del guests[guest.grant]
         self._recovery.remember()
         self._points.refresh()
+        self._nodes.name_order.tidy()
+        self._nodes.page_order.tidy()
         self._loop.stopped = not guests and (removed or now > self._used + _IDLE_S)
 
     def _begun(self) -> None:
@@ -134,14 +138,14 @@ class View:
             self._reply(call, answer)
         elif handler := self._handlers.get(operation):
             handler = self._first_use.guard(handler, request.thread)
-            if operation not in _CLEANING_UP and self._is_lost(request.thread):
+            if operation not in _CLEANING_UP and self._is_lost(request.thread) and not self._names.is_known(call):
                 mount.reply(request.unique, error=errno.EIO)
                 return
             if self._directories.open:
                 handler = partial(self._directories.unless_locked, handler)
             if self._barriers.behind:
                 handler = partial(self._barriers.when_caught_up, handler)
-            work = spawn(handler(call))
+            work = spawn(handler(call) if operation in _TELLING_NOTHING else self._in_order(handler, call))
             if not work.done:
                 self._waiting[mount, request.unique] = call
                 self._watch()
@@ -158,6 +162,15 @@ class View:
             mount.welcome(request)
         else:
             mount.reply(request.unique, error=errno.ENOTTY if operation == fuse.IOCTL else errno.ENOSYS)
+
+    async def _in_order(self, handler: Handler, call: KernelRequest) -> bytes:
+        """Hold an answer or an error back while the kernel believes anything older."""
+        nodes, volume = self._nodes, self._nodes.of(call).volume
+        try:
+            return await handler(call)
+        finally:
+            pages = [] if call.request.operation in _HOLDING_PAGES else nodes.page_order.waits(volume)
+            await finished([*pages, *nodes.name_order.waits(volume)])
 
     def _is_lost(self, thread: int) -> bool:
         if not any(guest.lost for guest in self._guests.by_grant.values()):
@@ -193,8 +206,10 @@ class View:
             if call.since < long_ago and own and (is_killed(call.thread) or self._is_lost(call.thread)):
                 call.abandoned = True
                 del self._waiting[name]
+                # After any other error the kernel drops a name, and other jobs' open files would look deleted.
+                error = errno.ENOMEM if self._names.is_known(call) else errno.EIO
                 with contextlib.suppress(OSError):
-                    call.mount.reply(call.request.unique, error=errno.EIO)
+                    call.mount.reply(call.request.unique, error=error)
         if self._waiting:
             self._watch()
 

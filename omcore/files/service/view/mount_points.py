@@ -190,7 +190,8 @@ class MountPoints:
         self._held = {way: node for claim in self._claims for way, node in claim.ways()}
         self._unconfirmed &= self._held.keys()
         for way in self._untold.keys() - self._held.keys():
-            self._untold.pop(way).gone = self._nodes.tell_gone(*way)
+            node = self._untold.pop(way)
+            node.gone = self._nodes.tell_gone(*way, node)
 
     def answer(self, call: KernelRequest) -> bytes | None:
         """Return the answer to a lookup of a held name, which must not fail even for a job that is lost or killed."""
@@ -198,7 +199,7 @@ class MountPoints:
         if (lent := _lent(way)) and lent.known:
             self.refresh()
         node = self._held.get(way)
-        return None if node is None else self._nodes.entry(call, node, node is lent or way in self._untold)
+        return None if node is None else self._nodes.entry(call, node, node is lent or way in self._untold, held=True)
 
     def holds(self, node: KnownFile) -> bool:
         """Return whether a held name stands for this node."""

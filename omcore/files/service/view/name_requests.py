@@ -149,6 +149,12 @@ class NameRequests:
             node.ours = True
         return reply
 
+    def is_known(self, call: KernelRequest) -> bool:
+        """Return whether a request only asks again for a name whose term is over."""
+        if call.request.operation != fuse.LOOKUP or (listing := self._nodes.of(call).listing) is None:
+            return False
+        return (node := listing.children.get(call.body[:-1])) is not None and call.mount in node.known
+
     async def getattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         if call.body[0] & _OF_OPEN_FILE and node.writes and node.reach < wire.NO_END:  # read() wants only the size
@@ -247,6 +253,7 @@ class NameRequests:
         if (node := self._nodes.bind(directory, answer.entries[0])) is None:
             raise failure(errno.ENOENT)  # another machine has removed it already
         node.ours |= isinstance(change, wire.Make)
+        self._nodes.made(directory, change.name)
         return self._nodes.entry(call, node, (directory, change.name) in node.names)
 
     async def mkdir(self, call: KernelRequest) -> bytes:
@@ -314,13 +321,14 @@ class NameRequests:
             self._bury(replaced, call)
         self._nodes.learn(answer.facts)
         self._nodes.outdate(new, wire.CONTENT)
+        self._nodes.made(new, new_name)
         for directory, entry, expected in zip((old, new), answer.entries, (replaced, moved), strict=True):
             if expected is not None and (directory, entry.name) != (old, name):
                 expected.last = directory, entry.name
             found = self._nodes.bind(directory, entry)
             kernel_has_it = flags == _EXCHANGE or entry is answer.entries[1]
             if kernel_has_it and (found is None or found is not expected):
-                self._nodes.tell_gone(directory, entry.name)
+                self._nodes.tell_gone(directory, entry.name, expected)
         return b""
 
     async def opendir(self, call: KernelRequest) -> bytes:
