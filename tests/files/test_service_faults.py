@@ -3,6 +3,7 @@
 import pytest
 
 from tests.files.service_kit import may_mount, troubles_of
+from tests.support.scenes.file_disks import HAS_SSHFS
 from tests.support.scenes.file_faults import FAULTS
 
 pytestmark = [
@@ -20,4 +21,6 @@ def troubles():
 
 @pytest.mark.parametrize("name", FAULTS)
 def test_through_the_service(troubles, name):
+    if "sshfs" in name and not HAS_SSHFS:
+        pytest.skip("it takes sshfs and sftp-server")
     assert not troubles[name], troubles[name]

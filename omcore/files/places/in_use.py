@@ -10,7 +10,7 @@ import shlex
 import stat
 from collections.abc import Iterable, Iterator
 
-from omcore.files.places.proof import ONE_MACHINE
+from omcore.files.disk_kinds import guarantees_of
 from omcore.files.places.table import OF_SERVICES, TEMPORARY, WITH_DATA
 from omcore.host.linux import procfs
 from omcore.language.appends import appended_by
@@ -35,7 +35,7 @@ def data_directories(uid: int, tops: Iterable[str] = WITH_DATA) -> tuple[str, ..
     with contextlib.suppress(KeyError, OSError):
         user = pwd.getpwuid(uid)
         groups = set(os.getgrouplist(user.pw_name, user.pw_gid)) - {0}
-    may_hang = {one.point for one in procfs.mounts() if one.kind not in ONE_MACHINE}
+    may_hang = {one.point for one in procfs.mounts() if not guarantees_of(one.kind).one_machine}
 
     def below(directory: str, depth: int) -> Iterator[str]:
         with contextlib.suppress(OSError), os.scandir(directory) as entries:

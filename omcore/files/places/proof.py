@@ -11,10 +11,10 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from omcore.files.disk_kinds import guarantees_of
 from omcore.protocol.messages.disks import Disk, Disks, Mark
 from omcore.types.places import is_within
 
-ONE_MACHINE = frozenset("ext2 ext3 ext4 xfs btrfs zfs f2fs bcachefs tmpfs ramfs vfat exfat ntfs3 overlay".split())
 _AUTOMATIC = "autofs"
 _LATE = Mark()
 
@@ -59,7 +59,7 @@ def begin(home: Disks, node: Disks, at_home: Mapping[str, Mark], on_node: Mappin
         elif home.boot == node.boot and (ours.device, ours.inode) == (theirs.device, theirs.inode):
             regions[top] = True
             one_kernel.add(top)
-        elif ours.inode != theirs.inode or {here.kind, there.kind} <= ONE_MACHINE:
+        elif ours.inode != theirs.inode or all(guarantees_of(one.kind).one_machine for one in (here, there)):
             regions[top] = False
         else:
             regions[top] = one_export and ours.changed_ns == theirs.changed_ns
@@ -102,7 +102,7 @@ def with_automounts(proof: Proof, directory: str) -> Proof:
 def is_local(disks: Disks, path: str) -> bool:
     """Return whether a path is on the machine's root disk or another of its own, where no look waits for a server."""
     disk = _disk_at(disks, path)
-    return disk.point == "/" or disk.kind in ONE_MACHINE
+    return disk.point == "/" or guarantees_of(disk.kind).one_machine
 
 
 def _disk_at(disks: Disks, path: str) -> Disk:

@@ -50,7 +50,9 @@ class Facts(Attributes, frozen=True, array_like=True):
     has_attributes: bool
     target: bytes | None  # of a symbolic link that may be followed
     lent: bool = False
-    watched: bool = False  # else changes are found only by their stamps
+    watched: bool = False  # else changes may be found only by their stamps
+    lasting: bool = True  # its stamp will also show a change that is made while no server runs
+    fails_at_close: bool = False  # its disk may report the error of a write only then
 
     @property
     def stamp(self) -> Stamp:
@@ -110,10 +112,12 @@ class List(Call, frozen=True):
 
 
 class Scan(Call, frozen=True):
-    """Reads some names of a directory without borrowing them."""
+    """Reads some names of a directory without borrowing them.  If there may be more, `handle` needs a `Close`."""
 
     place: Place
     position: Number
+    handle: Number = 0  # of an open directory; 0 if its names need not be exact
+    continues: bool = False  # home has told the position under this handle
 
 
 class Look(Call, frozen=True):
@@ -190,9 +194,10 @@ class Seek(Call, frozen=True):
 
 
 class Sync(Call, frozen=True):
-    """Calls fsync() on an open file or on a directory."""
+    """Calls fsync() on an open file or on a directory.  With `as_close`, it only asks for the errors of close()."""
 
     what: Number | Place
+    as_close: bool = False
 
 
 class Close(Call, frozen=True):

@@ -5,14 +5,19 @@ They run like those of `file_service.py`.
 
 import contextlib
 import errno
+import mmap
 import os
+import shutil
+import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 from omcore.files.service.view.order import LONG_TERM_S
 from omcore.host.linux import syscalls
-from tests.support.scenes.file_service import Node, age, main, sh
+from tests.support.scenes import file_disks
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, sh, signal_server
 from tests.support.scenes.file_traps import error_of, server_stopped
 from tests.support.waiting import wait_for
 
@@ -144,6 +149,117 @@ def a_name_whose_term_is_over_costs_no_trip_and_stays_in_place_also_if_a_lost_jo
                 over = time.monotonic() + LONG_TERM_S + 0.1
                 wait_for(lambda: os.close(os.open(node(home / "d/f"), os.O_PATH)) or time.monotonic() > over)  # noqa: B023
             assert os.readlink(f"/proc/self/fd/{file.fileno()}") == str(node(home / "d/f"))
+
+
+def list_while_removing(directory):
+    seen = []
+    for entry in os.scandir(directory):
+        seen.append(entry.name)
+        if len(seen) % 100 == 0:
+            os.remove(entry.path)
+    return sorted(map(int, seen))
+
+
+def check_long_listing(home, mount):
+    sh("mkdir -p disk/many; cd disk/many; seq 5000 | xargs touch", home)
+    mount(home / "disk")
+    if not (home / "disk/many").exists():
+        sh("mkdir disk/many; cd disk/many; seq 5000 | xargs touch", home)
+    assert list_while_removing(Node(home.name[-20:])(home / "disk/many")) == list(range(1, 5001))
+    assert len(os.listdir(home / "disk/many")) == 4950
+
+
+@scene
+def a_long_listing_is_whole_on_an_overlay(home, a, b):
+    check_long_listing(home, file_disks.overlay)
+
+
+@scene
+def a_long_listing_is_whole_on_ramfs(home, a, b):
+    check_long_listing(home, file_disks.ramfs)
+
+
+@scene
+def a_long_listing_is_whole_on_sshfs(home, a, b):
+    check_long_listing(home, file_disks.sshfs)
+
+
+@scene
+def a_working_directory_on_an_overlay_outlasts_its_first_change(home, a, b):
+    (home / "disk/up/project").mkdir(parents=True)
+    age()
+    file_disks.overlay(home / "disk")
+    node = Node("copied-up")
+    job = python("open('result', 'w'), print(flush=True), input(), print(os.getcwd())", node(home / "disk/up/project"))
+    sh("mkdir next; ls . ..", node(home / "disk/up")), node.barrier()
+    assert job.communicate("\n")[0] == f"{node(home)}/disk/up/project\n"
+
+
+@scene
+def a_file_on_sshfs_is_read_again_although_its_stamp_is_the_same(home, a, b):
+    sh("mkdir disk; cd disk; echo 1 >a; echo 2 >b; touch -d 2020-01-01 a b; cp -p a input", home)
+    far = file_disks.sshfs(home / "disk")
+    node = Node("same-stamp")
+    assert node(home / "disk/input").read_text() == "1\n"
+    sh("cp -p b input", far), node.barrier()
+    assert node(home / "disk/input").read_text() == "2\n"
+
+
+@scene
+def a_lock_by_name_on_sshfs_orders_what_homes_programs_do(home, a, b):
+    (disk := home / "disk").mkdir()
+    file_disks.sshfs(disk)
+    node = Node("unknown-kind")
+    for turn in map(str, range(20)):
+        sh(f"mkdir lock; ln -s {turn} next; mv -T next current; rmdir lock", disk)
+        node(disk / "lock").mkdir()
+        assert os.readlink(node(disk / "current")) == turn
+        node(disk / "lock").rmdir()
+
+
+@scene
+def close_reports_what_sshfs_reports_only_then(home, a, b):
+    (disk := home / "disk").mkdir()
+    fill_disk(disk)
+    file_disks.sshfs(disk)
+    fd = os.open(Node("quota")(disk / "new"), os.O_WRONLY | os.O_CREAT)
+    os.write(fd, b"x")
+    error_of(os.close, fd)
+
+
+@scene
+def an_old_file_that_nothing_watches_is_opened_at_home(home, a, b):
+    (home / "f").write_text("old")
+    age()
+    limit = Path("/proc/sys/user/max_inotify_watches")
+    before = limit.read_text()
+    limit.write_text("0")
+    try:
+        node = Node("unwatched")
+        for text in ("one", "two", "six"):
+            (home / "f").write_text(text)
+            assert node(home / "f").read_text() == text
+            age(), node(home / "f").read_text(), node(home / "f").read_text()
+    finally:
+        limit.write_text(before)
+
+
+@scene
+def nothing_of_a_tmpfs_is_trusted_beyond_a_session(home, a, b):
+    """There, a write to a mapped page that was read first changes no stamp."""
+
+    def increase():
+        with (home / "f").open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+            pages[0] += 1
+
+    (home / "f").write_text("1")
+    age()
+    first = Node("before")
+    assert first(home / "f").read_text() == "1"
+    signal_server(signal.SIGKILL), increase()
+    shutil.copytree(BASE / "cache-before", BASE / "cache-after")
+    SERVER.review(), first.barrier()
+    assert (first(home / "f").read_text(), Node("after")(home / "f").read_text()) == ("2", "2")
 
 
 if __name__ == "__main__":

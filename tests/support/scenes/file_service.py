@@ -11,6 +11,7 @@ import socket
 import sqlite3
 import subprocess
 import sys
+import tempfile
 import time
 import traceback
 from pathlib import Path
@@ -27,6 +28,7 @@ BASE, YOUNG_S = Path("/var/tmp"), 0.2
 SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys", "/mnt"), YOUNG_S))
 """It hides the nodes' mounts, which a real home does not have: each node would mount all earlier ones."""
 SCENES = {}
+_DISK = Path("/mnt/.disk")  # what BASE covers
 
 
 def scene(function):
@@ -64,6 +66,14 @@ def age():
     """Wait until all files that exist are old."""
     (mark := BASE / "mark").touch()
     wait_for(lambda: time.time() > mark.stat().st_ctime + YOUNG_S)
+
+
+@contextlib.contextmanager
+def real_disk(place):
+    """Put a place on the machine's own disk.  All else is on a tmpfs, of which a node keeps nothing for long."""
+    with tempfile.TemporaryDirectory(dir=_DISK) as directory:
+        syscalls.mount(directory, str(place), flags=syscalls.MS_BIND)
+        yield
 
 
 def sh(text, where):
@@ -271,6 +281,11 @@ def hidden_keys_and_live_sockets_are_out_of_reach(home, a, b):
 
 @scene
 def the_cache_is_bounded_and_damage_to_it_shows_nowhere(home, a, b):
+    with real_disk(home):
+        damage_the_cache(home)
+
+
+def damage_the_cache(home):
     sh("for f in $(seq 12); do head -c 1500000 /dev/urandom >$f; done", home)
     age()
     right, first = sh("cat * | cksum", home), Node("first", cache_bytes=8 << 20)
@@ -381,8 +396,10 @@ def main(names, scenes=SCENES, most_s=60):
         os.wait()
         return
     syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
-    for place in ("/mnt", BASE):
-        syscalls.mount("scenes", str(place), "tmpfs")
+    syscalls.mount("scenes", "/mnt", "tmpfs")
+    _DISK.mkdir()
+    syscalls.mount(str(BASE), str(_DISK), flags=syscalls.MS_BIND | syscalls.MS_REC)
+    syscalls.mount("scenes", str(BASE), "tmpfs")
     signal.signal(signal.SIGALRM, lambda *_: os._exit(1))
     nodes = Node("a"), Node("b")
     for name in names or scenes:

@@ -16,12 +16,12 @@ from pathlib import PurePath
 
 from omcore.capture.nfs.network_mounts import mount_at
 from omcore.capture.temp_files import run_lock
+from omcore.files.disk_kinds import Guarantees, guarantees_of
 from omcore.host.linux import file_calls, procfs
 
 Identity = tuple[int, int]
 _OWN = ("/proc", "/sys", "/dev", "/run")  # a pod has its own
 _OF_THE_KERNEL = tuple("proc sysfs devtmpfs devpts cgroup cgroup2 debugfs tracefs bpf nsfs".split())
-_LOCAL = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "tmpfs", "overlay", "squashfs", "erofs")
 
 
 class Hidden:
@@ -91,9 +91,9 @@ class MountTable:
             self.refresh()
         return self._kinds.get(mount, "")
 
-    def is_local(self, mount: int) -> bool:
-        """Return whether inotify sees every change of this mount."""
-        return self.kind(mount) in _LOCAL
+    def guarantees(self, mount: int) -> Guarantees:
+        """Return what a mount's file system can be relied on for."""
+        return guarantees_of(self.kind(mount))
 
     def is_of_kernel(self, mount: int) -> bool:
         """Return whether a mount shows processes or devices instead of files."""

@@ -160,7 +160,7 @@ class Lane:
                 if not isinstance(request.call, wire.Lock | wire.OfferLocks | wire.SettleLocks):
                     self._dirty[peer] = request.serial
             if isinstance(request.call, wire.Sync):
-                in_thread(_fsync, peer, request, self._to_sync(peer, request.call.what))
+                in_thread(_fsync, peer, request, self._to_sync(peer, request.call.what), request.call.as_close)
                 return
             if isinstance(request.call, wire.ClaimPipe) and self._grants.has_pipe(job, request.call.place.path):
                 peer.answer(request, wire.Answer())
@@ -203,6 +203,7 @@ class Lane:
                 with contextlib.suppress(OSError):
                     self._operations.close(peer, handle)
         self.loans.end_all(peer)
+        self._operations.listings.close_all(peer)
         self._operations.sockets = {key: one for key, one in self._operations.sockets.items() if one is not peer}
         if not self.loans.borrowers:
             self._tree.trim(0)  # so that home can unmount it
@@ -221,11 +222,13 @@ def _sync(directory: int | None) -> int:
     return 0
 
 
-def _fsync(peer: Peer, request: wire.Request, fd: int) -> None:
+def _fsync(peer: Peer, request: wire.Request, fd: int, as_close: bool) -> None:
     answer = wire.Answer()
     try:
-        os.fsync(fd)
+        with contextlib.ExitStack() as opened:
+            opened.callback(os.close, fd)
+            if not as_close:
+                os.fsync(fd)
     except OSError as error:
         answer = wire.Answer(error=error.errno or errno.EIO)
-    os.close(fd)
     peer.answer(request, answer)

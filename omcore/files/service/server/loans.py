@@ -1,7 +1,8 @@
 """What one lane has lent to whom, and its recall.
 
 Each file has a watch of its own, because a change through another hard link tells no directory that we watch.  What
-cannot be watched is compared at each barrier, and about once a second.  What may be mapped is recalled then.
+has none, or is on a disk whose watches miss changes, is compared at each barrier, and about once a second.  What may be
+mapped is recalled then.
 """
 
 from __future__ import annotations
@@ -56,13 +57,18 @@ def watch_budget() -> threading.Semaphore:
 class Item:
     """A file that is lent.  A peer is told of one change, and of the next only after it has asked again."""
 
-    __slots__ = ("holders", "key", "old", "stamp", "told", "watch")
+    __slots__ = ("has_events", "holders", "key", "old", "stamp", "told", "watch")
 
-    def __init__(self, key: Key) -> None:
-        self.key, self.watch, self.old = key, -1, False
+    def __init__(self, key: Key, has_events: bool) -> None:
+        self.key, self.has_events, self.watch, self.old = key, has_events, -1, False
         self.stamp: Stamp | None = None
         self.holders: dict[Peer, int] = {}  # how many names, loans and handles each has
         self.told: dict[Peer, int] = {}  # the gravest recall that each has had since; 0 if none
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether a watch tells of all its changes, and not only of those that home's programs make."""
+        return self.watch >= 0 and self.has_events
 
 
 class Loan:
@@ -93,8 +99,8 @@ class Loans:
         except OSError:
             self.inotify = -1
 
-    def _add_watch(self, path: str, mount: int, events: int) -> int:
-        if self.inotify < 0 or not self._tree.mounts.is_local(mount) or not self._budget.acquire(blocking=False):
+    def _add_watch(self, path: str, events: int) -> int:
+        if self.inotify < 0 or not self._budget.acquire(blocking=False):
             return -1
         try:
             watch = syscalls.inotify_watch(self.inotify, path, events | _ATTRIB | _SELF)
@@ -109,12 +115,12 @@ class Loans:
         if (item := self._items.get(key)) is None:
             if len(self._items) >= (2 * _MOST_FILES if follow else _MOST_FILES):  # a name can do without a loan
                 raise failure(errno.ENOMEM)
-            item = self._items[key] = Item(key)
+            item = self._items[key] = Item(key, self._tree.mounts.guarantees(mount).events)
         item.holders[peer] = item.holders.get(peer, 0) + 1
         self.borrowers[peer] += 1
         if path and item.watch < 0:
             events = (_NAMES if is_directory(key) else _MODIFY | _CLOSE_WRITE) | (0 if follow else _DONT_FOLLOW)
-            watch = self._add_watch(path, mount, events)
+            watch = self._add_watch(path, events)
             if watch >= 0 and self._watched.setdefault(watch, item) is item:
                 item.watch = watch
         return item
@@ -148,7 +154,7 @@ class Loans:
         if (loan := self._loans.get(place.key, {}).get(peer)) is None:
             loan = Loan(peer, place, self.take(peer, handle))
             self._loans.setdefault(place.key, {})[peer] = loan
-            if loan.item.watch < 0 and not self._tree.is_hidden(handle):
+            if not loan.item.is_watched and not self._tree.is_hidden(handle):
                 self._blind.add(loan)
         loan.place = place
         return loan, handle
@@ -163,7 +169,7 @@ class Loans:
         finally:
             self.forget_name(loan, name)
         loan.names[name] = item
-        if inside and item.watch < 0:
+        if inside and not item.is_watched:
             self._blind.add(loan)
         facts = None
         try:
@@ -183,7 +189,7 @@ class Loans:
             return facts
         self._note(item, facts.stamp)
         item.told[peer], item.old = 0, facts.old and facts.key[1] not in self._mapped.inodes
-        return msgspec.structs.replace(facts, old=item.old, lent=True, watched=item.watch >= 0)
+        return msgspec.structs.replace(facts, old=item.old, lent=True, watched=item.is_watched)
 
     def note_read(self, facts: Facts, size: int) -> None:
         """Note that a peer gets content of a file, which it will keep."""
@@ -283,7 +289,7 @@ class Loans:
         """Return whether `drain`, `compare` and `recall_mapped` could find nothing."""
         if self._read or (self.borrowers and mapped is not self._mapped):
             return False
-        if self._blind or any(item.watch < 0 for key in self._tree.files if (item := self._items.get(key))):
+        if self._blind or any(not item.is_watched for key in self._tree.files if (item := self._items.get(key))):
             return False
         return self.inotify < 0 or not any(fcntl.ioctl(self.inotify, termios.FIONREAD, bytes(4)))
 
@@ -334,11 +340,11 @@ class Loans:
     def compare(self, everything: bool, between_requests: bool = True) -> None:
         """Recall the differences in what is not watched, or in everything."""
         for loan in [one for loans in self._loans.values() for one in loans.values()] if everything else [*self._blind]:
-            self._compare(loan, everything or loan.item.watch < 0)
+            self._compare(loan, everything or not loan.item.is_watched)
             if between_requests:
                 self._tree.trim()
         for key, (handle, *_) in self._tree.files.items():
-            if (item := self._items.get(key)) and (everything or item.watch < 0):
+            if (item := self._items.get(key)) and (everything or not item.is_watched):
                 with contextlib.suppress(OSError):
                     self._note(item, self._tree.facts(handle).stamp)
 
@@ -353,7 +359,7 @@ class Loans:
                 self._recall_name(loan, name)
             return
         for name, item in list(loan.names.items()):
-            if everything or item.watch < 0:
+            if everything or not item.is_watched:
                 try:
                     key, found, _ = self._tree.look(directory, name)
                 except OSError:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import itertools
 import os
 import re
 import socket
@@ -17,6 +16,7 @@ import msgspec
 from omcore.capture.kinds.network.socket_names import ASIDE
 from omcore.common.writing import write_all
 from omcore.files.service import wire
+from omcore.files.service.server.listings import Listings, Names
 from omcore.files.service.server.loans import Item, Loan, Loans
 from omcore.files.service.server.locks import Locks
 from omcore.files.service.server.peer import Peer
@@ -46,6 +46,7 @@ class Operations:
     def __init__(self, tree: LaneHandles, loans: Loans, locks: Locks) -> None:
         self._tree, self._loans, self._locks = tree, loans, locks
         self.opened: dict[tuple[Peer, int], Opened] = {}
+        self.listings = Listings(tree)
         self.sockets: dict[Key, Peer] = {}  # with the node on which each listens
         self._pipes: dict[Key, str] = {}  # the newest named pipes, with the job that has made each
 
@@ -66,16 +67,19 @@ class Operations:
             case wire.Rename():
                 return self._rename(peer, call)
             case wire.Scan():
-                names = self._scan(self._tree.directory(call.place), call.position)
+                names = self.listings.scan(peer, self._tree.directory(call.place), call)
                 return Answer(entries=tuple(Entry(one[0], None, *one[1:]) for one in names))
             case wire.Stat() | wire.Space() | wire.Open() | wire.Set() | wire.GetAttribute() | wire.SetAttribute():
                 if is_directory(call.place.key):
                     self._loans.directory(peer, call.place)
+                elif isinstance(call, wire.Open):
+                    self._tree.revalidate(call.place)
                 with self._tree.reach(call.place, by_key=not isinstance(call, wire.Open) or call.by_key) as file:
                     return self._on_file(peer, file, call, request.grant)
             case wire.Read() | wire.Write() | wire.Allocate() | wire.Seek() | wire.Lock() | wire.Unlock():
                 return self._on_open_file(peer, self.file(peer, call.handle), request, job)
             case wire.Close():
+                self.listings.close(peer, call.handle)
                 self.close(peer, call.handle)
             case wire.Return() if call.names:
                 self._loans.end_names(peer, call.key, call.names)
@@ -141,22 +145,10 @@ class Operations:
                     entries = [self._look(loan, directory, wire.Look(call.place, call.name))]
         return Answer(facts=self._facts(loan.peer, directory), entries=tuple(entries))
 
-    def _scan(self, directory: Handle, position: int) -> list[tuple[bytes, int, int, int]]:
-        hidden, shown = self._tree.is_hidden(directory), self._tree.shown_in(directory)
-        if hidden and shown is None:
-            return []
-        fd = os.open(directory.path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.lseek(fd, position, os.SEEK_SET)
-            names = (one for one in file_calls.names(fd) if not hidden or one[0] == shown)
-            return list(itertools.islice(names, wire.MOST_NAMES))
-        finally:
-            os.close(fd)
-
     def _list(self, loan: Loan, directory: Handle, also: tuple[bytes, ...]) -> Answer:
         facts = self._facts(loan.peer, directory)  # first, so that a change during the listing makes them stale
         complete = bool(facts.may & os.R_OK) and self._tree.mounts.kind(directory.mount) != "autofs"
-        names = self._scan(directory, 0) if complete else []
+        names = self.listings.scan(loan.peer, directory, wire.Scan(loan.place, 0)) if complete else []
         if not complete or len(names) == wire.MOST_NAMES or not self._tells_all(directory, names):
             return Answer(facts=facts, entries=tuple(self._entry(loan, directory, name) for name in also))
         entries = tuple(
@@ -165,7 +157,7 @@ class Operations:
         )
         return Answer(facts=facts, entries=entries, complete=True)
 
-    def _tells_all(self, directory: Handle, entries: list[tuple[bytes, int, int, int]]) -> bool:
+    def _tells_all(self, directory: Handle, entries: Names) -> bool:
         """Return whether a listing fits a message with its links' targets, and no name has a second spelling."""
         if sum(kind in _MAY_BE_LINKS for _, _, kind, _ in entries) > wire.MOST_BORROWED:
             return False

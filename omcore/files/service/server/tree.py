@@ -16,7 +16,7 @@ import msgspec
 
 from omcore.files.service.server.hidden import Hidden, Identity, MountTable
 from omcore.files.service.wire import NO_END, Facts, Key, Place, failure
-from omcore.host.linux import file_calls
+from omcore.host.linux import file_calls, syscalls
 from omcore.host.linux.file_calls import Statx
 
 SERVED_ATTRIBUTES = ("user.", "system.")
@@ -80,7 +80,7 @@ class LaneHandles:
     def root(self) -> Handle:
         """Open home's root directory."""
         found = file_calls.status(fd := os.open("/", _HANDLE))
-        return Handle(fd, _key(0, found, b""), found.identity, found.mount)
+        return Handle(fd, self._key(0, found, b""), found.identity, found.mount)
 
     def directory(self, place: Place) -> Handle:
         """Return the handle of a directory, which is valid until `trim`."""
@@ -152,9 +152,14 @@ class LaneHandles:
         """Return the handle for a descriptor that was opened by this name."""
         found = file_calls.status(fd, cached=True)
         target = os.readlink(b"", dir_fd=fd) if stat.S_ISLNK(found.mode) else b""
-        key = self._aliases.of(_key(_volume(directory, name, found), found, target))
+        key = self._aliases.of(self._key(_volume(directory, name, found), found, target))
         hidden = self._hides(directory, name, found)
         return Handle(fd, key, found.identity, found.mount, hidden, _is_foreign(directory, found))
+
+    def _key(self, volume: int, found: Statx, target: bytes) -> Key:
+        """An inode's number may be used again within one tick of the clock, so its type and target count too."""
+        birth = found.birth if self.mounts.guarantees(found.mount).birth else 0
+        return volume, found.identity[1], ((birth ^ zlib.crc32(target)) << 4 | found.mode >> 12) & NO_END
 
     def _hides(self, directory: Handle, name: bytes, found: Statx) -> bool:
         by_name = (directory.identity, name) in self._hidden.names and not stat.S_ISLNK(found.mode)
@@ -190,7 +195,7 @@ class LaneHandles:
         self._check_inside(directory, name)
         found = file_calls.status(directory.fd, name, cached=name in self.mounts.names)
         target = os.readlink(name, dir_fd=directory.fd) if stat.S_ISLNK(found.mode) else b""
-        return self._aliases.of(_key(_volume(directory, name, found), found, target)), found, target
+        return self._aliases.of(self._key(_volume(directory, name, found), found, target)), found, target
 
     def facts_in(self, directory: Handle, name: bytes) -> Facts | None:
         """Describe a name; None if the automounter has yet to decide what it is."""
@@ -217,8 +222,25 @@ class LaneHandles:
             may = sum(bit for bit in (os.R_OK, os.W_OK, os.X_OK) if os.access(path, bit))
             with contextlib.suppress(OSError):
                 has_attributes = any(name.startswith(SERVED_ATTRIBUTES) for name in os.listxattr(path))
-        old = time.time_ns() - found.ctime > self._young_ns
-        return Facts(*found.attributes(), key=key, may=may, old=old, has_attributes=has_attributes, target=target)
+        disk = self.mounts.guarantees(found.mount)
+        return Facts(
+            *found.attributes(),
+            key=key,
+            may=may,
+            old=disk.change_time and time.time_ns() - found.ctime > self._young_ns,
+            has_attributes=has_attributes,
+            target=target,
+            lasting=disk.mapped_change_time,
+            fails_at_close=not disk.one_machine,
+        )
+
+    def revalidate(self, place: Place) -> None:
+        """Have a network disk ask its server about a file and its name, as open() does unless it is through /proc."""
+        parent = self._directories.get(place.parent) if place.parent and place.path else None
+        if parent and place.path and not self.mounts.guarantees(parent.mount).events:
+            self._check_inside(parent, place.path[-1])
+            syscalls.revalidate(parent.path)
+            syscalls.revalidate(f"{parent.path}/{os.fsdecode(place.path[-1])}", follow=False)
 
     def add(self, handle: Handle) -> None:
         """Make an open file reachable by its key."""
@@ -259,11 +281,6 @@ class LaneHandles:
 def is_directory(key: Key) -> bool:
     """Return whether a key is that of a directory."""
     return key[2] & 15 == stat.S_IFDIR >> 12
-
-
-def _key(volume: int, found: Statx, target: bytes) -> Key:
-    """An inode's number may be used again within one tick of the clock, so its type and target count too."""
-    return volume, found.identity[1], ((found.birth ^ zlib.crc32(target)) << 4 | found.mode >> 12) & NO_END
 
 
 def _volume(directory: Handle, name: bytes, found: Statx) -> int:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import itertools
 import os
 import re
 import struct
@@ -49,7 +48,6 @@ class Files:
         self._reading = BlockCache(link, nodes, cache)
         self.handles: dict[int, OpenHandle] = {}
         self.syncing = 0  # barriers that wait for mapped pages
-        self._numbers = itertools.count(1)
         self._behind = Counter[int]()  # by volume, as are the unanswered writes
         self._writes = defaultdict[int, deque[Future[wire.Answer]]](deque)
         self._unpinned: list[OpenHandle] = []
@@ -59,7 +57,7 @@ class Files:
         return self.handles[struct.unpack_from("<Q", call.body)[0]]
 
     def _add(self, node: KnownFile, flags: int, thread: int, number: int = 0) -> OpenHandle:
-        handle = OpenHandle(number or next(self._numbers), node, flags & _PASSED, thread)
+        handle = OpenHandle(number or next(self._link.handle_numbers), node, flags & _PASSED, thread)
         self.handles[handle.number] = handle
         node.handles += (handle,)
         return handle
@@ -199,7 +197,9 @@ class Files:
             await reading.fetch_whole(handle, content)
 
     def _is_lent(self, node: KnownFile) -> bool:
-        return node.sure and node.facts.old and bool(node.names) and bool(node.facts.may & os.R_OK)
+        """Return whether a file may be opened without asking home."""
+        facts = node.facts
+        return node.sure and facts.old and facts.watched and bool(node.names) and bool(facts.may & os.R_OK)
 
     def _opened(self, handle: OpenHandle) -> bytes:
         """Writes go past the kernel's pages where they can, because it would split an appended line between two."""
@@ -225,7 +225,7 @@ class Files:
     async def create(self, call: KernelRequest) -> bytes:
         directory, (flags, mode, umask) = self._nodes.of(call), struct.unpack_from("<III", call.body)
         name = call.body[16:-1] if call.request.operation == fuse.CREATE else None
-        guest, number = self._guests.acting(call.thread), next(self._numbers)
+        guest, number = self._guests.acting(call.thread), next(self._link.handle_numbers)
         self._nodes.listing(directory).entries = None
         self._names.retrying.discard(call.thread)
         change = wire.Create(directory.place(), name, number, flags & (_PASSED | os.O_EXCL), mode, umask)
@@ -362,11 +362,21 @@ class Files:
     async def flush(self, call: KernelRequest) -> bytes:
         self._send_begun(handle := self._handle(call))
         await self._before_unlock(handle)
+        closing = self._ask_for_errors(handle)
         unlocked = self._locks.flushed(handle, struct.unpack_from("<16xQ", call.body)[0])
-        await finished(work for work in (handle.last_write, unlocked) if work is not None)
+        await finished(work for work in (handle.last_write, closing, unlocked) if work is not None)
         if handle.error:
             raise failure(handle.error)
+        if closing is not None:
+            closing.result()
         return b""
+
+    def _ask_for_errors(self, handle: OpenHandle) -> Future[wire.Answer] | None:
+        """Home closes a file only after close() has returned here, which is too late for a quota on NFS."""
+        if not handle.node.facts.fails_at_close or handle.flushed is handle.last_write:
+            return None
+        handle.flushed = handle.last_write
+        return self._link.ask(handle.node.volume, wire.Sync(handle.number, as_close=True))
 
     async def fsync(self, call: KernelRequest) -> bytes:
         self._send_begun(handle := self._handle(call))

@@ -136,6 +136,7 @@ class OpenHandle:
         self.opening: Future[None] | None = None
         self.fetching: Future[None] | None = None
         self.last_write: Future[wire.Answer] | None = None
+        self.flushed: Future[wire.Answer] | None = None  # the last write before its last close()
         self.content: Content | None = None  # pinned in the cache
         self.error = 0
         self.begun = b""  # the start of an append, whose rest the kernel is about to bring
@@ -257,7 +258,7 @@ class Nodes:
         if node.frozen is not None:
             return node.frozen
         if node.content is None or (node.content.stamp != node.facts.stamp and not node.running):
-            lasts = node.facts.old and not node.suspect
+            lasts = node.facts.old and node.facts.lasting and not node.suspect
             name = _lasting_name(node.facts) if lasts else f"{PASSING}{next(self._numbers)}"
             node.content = Content(name, node.facts.stamp)
         return node.content

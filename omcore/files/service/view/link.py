@@ -59,6 +59,7 @@ class Link:
         self.asked: dict[int, Asked] = {}
         self.ready, self.session = False, b""
         self.trips = self.requests = self.fetched_bytes = 0
+        self.handle_numbers = itertools.count(1)  # for open files and directories
         self._serial, self._writing = 0, False
         self._session: Session | None = None
         self._costs = Counter[int]()  # by volume, of the requests that are under way

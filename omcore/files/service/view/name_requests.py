@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import itertools
 import os
 import stat
 import struct
@@ -43,7 +42,7 @@ class NameRequests:
         self._loop, self._link, self._nodes, self._guests = loop, link, nodes, guests
         self.retrying: set[int] = set()  # threads whose open() has met ESTALE; the kernel tries once more
         self._reading: dict[int, tuple[Entries, bool]] = {}  # of each open directory, and whether that is all
-        self._handles = itertools.count(1)
+        self._scanning: set[int] = set()  # the open directories for which home keeps a descriptor
 
     def borrow(self, directory: KnownFile, again: bool = False) -> Future[None]:
         """List a directory, unless that is under way."""
@@ -335,7 +334,7 @@ class NameRequests:
         await self.refresh(node := self._nodes.of(call))
         if not node.facts.may & os.R_OK:
             raise failure(errno.EACCES)
-        self._reading[handle := next(self._handles)] = [], False
+        self._reading[handle := next(self._link.handle_numbers)] = [], False
         call.undo.append(lambda: self._reading.pop(handle))
         return struct.pack("<QI4x", handle, 0)
 
@@ -363,9 +362,12 @@ class NameRequests:
         return await self._scan(directory, handle, position)
 
     async def _scan(self, directory: KnownFile, handle: int, position: int) -> Entries:
-        answer = await self._link.ask(directory.volume, wire.Scan(directory.place(), position))
+        scan = wire.Scan(directory.place(), position, handle, continues=bool(position) and handle in self._scanning)
+        answer = await self._link.ask(directory.volume, scan)
         entries = [(entry.name, entry.inode, entry.kind, entry.position) for entry in answer.entries]
         self._reading[handle] = entries, len(entries) < wire.MOST_NAMES
+        if len(entries) == wire.MOST_NAMES:
+            self._scanning.add(handle)
         return entries
 
     async def readdir(self, call: KernelRequest) -> bytes:
@@ -379,7 +381,11 @@ class NameRequests:
         return bytes(reply)
 
     async def releasedir(self, call: KernelRequest) -> bytes:
-        self._reading.pop(struct.unpack_from("<Q", call.body)[0], None)
+        (handle,) = struct.unpack_from("<Q", call.body)
+        self._reading.pop(handle, None)
+        if handle in self._scanning:
+            self._scanning.remove(handle)
+            self._link.ask(self._nodes.of(call).volume, wire.Close(handle))
         return b""
 
     async def fsyncdir(self, call: KernelRequest) -> bytes:

@@ -123,7 +123,8 @@ class Recovery:
     def _compare(self) -> list[tuple[int, Future[None]]]:
         nodes = list(self._nodes.by_key.values())
         for node in nodes:
-            if stat.S_ISREG(node.facts.mode) and not node.facts.old and not node.running:
+            is_proven = node.facts.old and node.facts.lasting  # by its stamp
+            if stat.S_ISREG(node.facts.mode) and not is_proven and not node.running:
                 self._nodes.outdate(node, wire.CONTENT)
             self._nodes.doubt(node)
         return [(node.volume, spawn(self._compare_directory(node))) for node in nodes if node.listing]
