@@ -142,9 +142,10 @@ class Fetch(Call, frozen=True):
 
 
 class Stat(Call, frozen=True):
-    """Asks for a file's facts."""
+    """Asks for a file's facts.  With `keep`, home keeps a directory open, and answers with its present path too."""
 
     place: Place
+    keep: bool | None = None  # False ends that, as does the end of the loan
 
 
 class Return(Call, frozen=True):
@@ -251,6 +252,7 @@ class Create(Change, frozen=True):
     flags: Word
     mode: Word
     umask: Word
+    may_exist: bool = False  # else a file that exists gives ESTALE, or EEXIST with O_EXCL
 
 
 class Make(Change, frozen=True):
@@ -367,6 +369,7 @@ class Recall(Message, frozen=True, tag=True):
     what: int
     key: Key
     name: bytes = b""
+    removed: bool = False  # the name was not just moved
 
 
 class Durable(Message, frozen=True, tag=True):

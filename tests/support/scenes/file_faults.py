@@ -7,6 +7,7 @@ import contextlib
 import errno
 import mmap
 import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -14,10 +15,12 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
+
 from omcore.files.service.view.order import LONG_TERM_S
 from omcore.host.linux import syscalls
 from tests.support.scenes import file_disks
-from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, sh, signal_server
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, signal_server
 from tests.support.scenes.file_traps import error_of, server_stopped
 from tests.support.waiting import wait_for
 
@@ -260,6 +263,93 @@ def nothing_of_a_tmpfs_is_trusted_beyond_a_session(home, a, b):
     shutil.copytree(BASE / "cache-before", BASE / "cache-after")
     SERVER.review(), first.barrier()
     assert (first(home / "f").read_text(), Node("after")(home / "f").read_text()) == ("2", "2")
+
+
+def push_out_other_directories(node, home):
+    """Have the server use more directories than it keeps open without a reason."""
+    sh("mkdir -p crowd; cd crowd; seq 600 | xargs mkdir -p", home)
+    sh("ls crowd/*", node(home))
+
+
+LOOKING_AROUND = """
+print(flush=True), input()
+print(os.path.exists("override"), os.listdir("deep/er"), os.listdir(".."), os.getcwd())
+"""
+
+
+@scene
+def a_working_directory_is_followed_into_another_directory(home, a, b):
+    for number, moved in enumerate(("up/run", "up")):
+        sh(f"mkdir -p {number}/up/run/deep/er {number}/archive; touch {number}/up/run/override", home)
+        node, top = Node(f"moved-{number}"), home / str(number)
+        job = python(LOOKING_AROUND, node(top / "up/run"))
+        push_out_other_directories(node, home)
+        sh(f"mv {moved} archive/", top), node.barrier()
+        where = node(top / "archive" / moved.removeprefix("up/")) / ("run" * (moved == "up"))
+        assert job.communicate("\n")[0] == f"True [] ['run'] {where}\n"
+
+
+@scene
+def an_open_directory_is_followed_too(home, a, b):
+    sh("mkdir open archive; touch open/f", home)
+    node = Node("opener")
+    fd = os.open(node(home / "open"), os.O_RDONLY)
+    push_out_other_directories(node, home)
+    sh("mv open archive/", home), node.barrier()
+    assert os.listdir(fd) == ["f"]
+    os.close(fd)
+
+
+@scene
+def a_directory_that_cannot_be_found_loses_its_job_unless_it_was_removed(home, a, b):
+    """FUSE does not tell of a descriptor with O_PATH."""
+    sh("mkdir removed moved archive; touch moved/f", home)
+    node = Node("pathless")
+    removed, moved = (os.open(node(home / name), os.O_PATH) for name in ("removed", "moved"))
+    sh("rmdir removed; mv moved archive/", home), node.barrier()
+    assert error_of(lambda: os.stat("f", dir_fd=removed)) == errno.ENOENT
+    assert not node.barrier().lost
+    error_of(lambda: os.stat("f", dir_fd=moved))
+    assert f"{home}/moved" in node.barrier().lost
+
+
+CHURNING = """
+print(flush=True)
+while True:
+    open("new", "w").close(), os.rename("new", "replaced")
+    open("brief", "a").close(), os.remove("brief")
+"""
+
+
+@scene
+def a_file_that_home_replaces_all_the_time_is_never_missing_or_stale(home, a, b):
+    (home / "replaced").touch()
+    node, churner = Node("overtaken"), python(CHURNING, home)
+    try:
+        for _ in range(300):
+            os.stat(node(home / "replaced"))
+            os.close(os.open(node(home / "brief"), os.O_WRONLY | os.O_CREAT))
+    finally:
+        churner.kill()
+    assert not node.barrier().lost
+
+
+@scene
+def a_job_that_opens_more_than_the_server_may_is_lost_and_no_other_notices(home, a, b):
+    sh("mkdir many other; touch other/input; cd many; seq 900 | xargs touch", home)
+    greedy, modest = Node("greedy"), Node("modest")
+    before = resource.prlimit(server_pid(), resource.RLIMIT_NOFILE)
+    resource.prlimit(server_pid(), resource.RLIMIT_NOFILE, (800, before[1]))
+    opened = []
+    try:
+        with pytest.raises(OSError):
+            opened.extend(os.open(greedy(home / f"many/{number}"), os.O_WRONLY) for number in range(1, 901))
+        assert os.listdir(modest(home / "other")) == ["input"]
+        assert ("ulimit -Hn" in greedy.barrier().lost, modest.barrier().lost) == (True, "")
+    finally:
+        resource.prlimit(server_pid(), resource.RLIMIT_NOFILE, before)
+        for fd in opened:
+            os.close(fd)
 
 
 if __name__ == "__main__":

@@ -112,10 +112,12 @@ def a_covered_file_stays_covered_when_home_replaces_or_removes_it(home, a, b):
     for number in "12":
         sh(f"echo {number} >new; mv new conf", home)
         assert (pod.lost(), pod(read, home / "conf"), plain(read, home / "conf")) == ("", "node", number)
-    for change in ("mv conf old", "ln -s old conf"):
+    for number, change in enumerate(("mv conf old", "ln -s old conf")):
         sh(change, home)
         assert (pod.lost(), pod(read, home / "conf"), plain(read, home / "old")) == ("", "node", "2")
-        assert plain.error(read, home / "conf") == errno.ESTALE
+        asking = Pod(home, job=f"asking-{number}")
+        asking.error(read, home / "conf")
+        assert f"{home}/conf" in asking.lost()
     sh("rm conf; echo 3 >conf", home)
     assert (pod.lost(), pod(read, home / "conf"), plain(read, home / "conf")) == ("", "node", "3")
     sh("rm conf", home), pod.lost(), pod.end()

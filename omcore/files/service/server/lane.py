@@ -17,6 +17,7 @@ import msgspec
 
 from omcore.files.service import wire
 from omcore.files.service.process import in_thread
+from omcore.files.service.server import descriptors
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.loans import Loans
 from omcore.files.service.server.locks import Escrow, Locks
@@ -35,6 +36,12 @@ def needs_grant(call: wire.Call) -> bool:
     if isinstance(call, wire.Open):
         return bool(call.flags & (os.O_ACCMODE | os.O_TRUNC))
     return isinstance(call, wire.Change | wire.Lock | wire.OfferLocks | wire.SettleLocks)
+
+
+def _keeps_descriptor(call: wire.Call) -> bool:
+    if isinstance(call, wire.Lock):
+        return call.kind != fcntl.F_UNLCK
+    return isinstance(call, wire.Open | wire.Create) or (isinstance(call, wire.Scan) and not call.continues)
 
 
 class Lane:
@@ -167,6 +174,8 @@ class Lane:
                 return
             if (place := getattr(request.call, "place", None)) and place.key[0] != self._volume:
                 raise wire.failure(errno.EXDEV)
+            if _keeps_descriptor(request.call):
+                descriptors.check_room()
             answer = self._operations.perform(peer, request, job or "")
             if isinstance(call := request.call, wire.Lock) and call.kind != fcntl.F_UNLCK and not others_are_quiet():
                 answer = msgspec.structs.replace(answer, needs_barrier=True)

@@ -38,7 +38,7 @@ from omcore.files.service.wire import (
 )
 from omcore.host.linux import file_calls, procfs, syscalls
 
-_MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _ARRIVED, _SELF = 2, 4, 8, 0x3C0, 0x180, 0xC00
+_MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _ARRIVED, _REMOVED, _SELF = 2, 4, 8, 0x3C0, 0x180, 0x200, 0xC00
 _OVERFLOW, _IGNORED, _DONT_FOLLOW = 0x4000, 0x8000, 0x2000000
 _EVENT = struct.Struct("iI4xI")
 _MOST_WATCHES, _MOST_FILES = 200_000, 1_000_000
@@ -232,6 +232,7 @@ class Loans:
                 self.forget_name(loan, name)
             self.release(peer, loan.item)
             self._blind.discard(loan)
+            self._tree.let_go(key, peer)
             if not self._loans[key]:
                 del self._loans[key]
                 self._tree.drop(key)
@@ -261,10 +262,10 @@ class Loans:
                 item.told[peer] = what
                 self._send(peer, Recall(what, item.key))
 
-    def _recall_name(self, loan: Loan, name: bytes) -> None:
+    def _recall_name(self, loan: Loan, name: bytes, removed: bool = False) -> None:
         if name in loan.names:
             self.forget_name(loan, name)
-            self._send(loan.peer, Recall(GONE, loan.place.key, name))
+            self._send(loan.peer, Recall(GONE, loan.place.key, name, removed))
 
     def _send(self, peer: Peer, recall: Recall) -> None:
         peer.send(recall)
@@ -322,7 +323,7 @@ class Loans:
             self._recall(item, CONTENT)
             for loan in loans:
                 if not (mask & _ARRIVED and self._is_as_lent(loan, name)):
-                    self._recall_name(loan, name)
+                    self._recall_name(loan, name, removed=bool(mask & _REMOVED))
         elif not name:
             self._recall(item, CONTENT if mask & (_MODIFY | _CLOSE_WRITE) else ATTRIBUTES)
             if mask & _IGNORED:

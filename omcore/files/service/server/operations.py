@@ -20,14 +20,21 @@ from omcore.files.service.server.listings import Listings, Names
 from omcore.files.service.server.loans import Item, Loan, Loans
 from omcore.files.service.server.locks import Locks
 from omcore.files.service.server.peer import Peer
-from omcore.files.service.server.tree import SERVED_ATTRIBUTES, Handle, LaneHandles, is_directory
+from omcore.files.service.server.tree import (
+    SERVED_ATTRIBUTES,
+    Handle,
+    LaneHandles,
+    is_directory,
+    is_regular,
+    present_path,
+)
 from omcore.files.service.wire import Answer, Entry, Facts, Key, failure
 from omcore.host.linux import file_calls
 
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _MADE = (stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK)
 _MAY_BE_LINKS = (0, stat.S_IFLNK >> 12)  # as kinds of entries
-_PAGE, _MOST_RUNS, _MOST_PIPES = 4096, 64, 10_000
+_PAGE, _MOST_RUNS, _MOST_PIPES, _MOST_RACES = 4096, 64, 10_000, 100
 _SET_ASIDE = ASIDE.encode()  # a move removes such a socket while its original lives, or puts it over the copy's
 _RUN = re.compile(rb"[^\0]+")
 
@@ -69,6 +76,8 @@ class Operations:
             case wire.Scan():
                 names = self.listings.scan(peer, self._tree.directory(call.place), call)
                 return Answer(entries=tuple(Entry(one[0], None, *one[1:]) for one in names))
+            case wire.Stat(keep=bool(keep)):
+                return self._keep(peer, self._loans.directory(peer, call.place)[1], keep)
             case wire.Stat() | wire.Space() | wire.Open() | wire.Set() | wire.GetAttribute() | wire.SetAttribute():
                 if is_directory(call.place.key):
                     self._loans.directory(peer, call.place)
@@ -112,6 +121,13 @@ class Operations:
 
     def _facts(self, peer: Peer, file: Handle) -> Facts:
         return self._loans.lend(peer, self._tree.facts(file))
+
+    def _keep(self, peer: Peer, directory: Handle, keep: bool) -> Answer:
+        if keep:
+            self._tree.keep(directory, peer)
+        else:
+            self._tree.let_go(directory.key, peer)
+        return Answer(facts=self._facts(peer, directory), data=present_path(directory) if keep else b"")
 
     def _changed(self, peer: Peer, file: Handle) -> Facts:
         """Recall a file from all but the peer that has changed it."""
@@ -176,6 +192,8 @@ class Operations:
         try:
             if handle.key[0] != directory.key[0]:
                 self._tree.mounts.refresh()
+            elif call.hold and is_directory(handle.key):
+                self._tree.remember(handle)
             facts = self._entry(loan, directory, call.name).facts
             if facts is None or (call.hold and facts.key != handle.key):  # it has just been replaced, or is a trigger
                 facts = self._tree.facts(handle, cached=handle.key[0] != directory.key[0])
@@ -204,7 +222,7 @@ class Operations:
 
     def _reopen(self, file: Handle, flags: int, again: bool = False) -> int:
         self._tree.check_visible(file)
-        if file.key[2] & 15 != stat.S_IFREG >> 12:
+        if not is_regular(file.key):
             raise failure(errno.EISDIR if is_directory(file.key) else errno.ENXIO)
         if file.foreign and flags & (os.O_ACCMODE | os.O_TRUNC):
             raise failure(errno.EACCES)
@@ -231,20 +249,28 @@ class Operations:
     def _create(self, loan: Loan, directory: Handle, call: wire.Create, grant: str) -> list[Entry]:
         os.umask(call.umask)
         self._tree.check_change(directory, call.name or b"-")
-        flags, name = call.flags & _PASSED, call.name or b""
-        try:
-            how = os.O_CREAT | os.O_EXCL if name else os.O_TMPFILE | call.flags & os.O_EXCL
-            fd = os.open(name or b".", flags | how, stat.S_IMODE(call.mode), dir_fd=directory.fd)
-            file = self._tree.adopt(fd, directory, name)
-        except FileExistsError:
-            if call.flags & os.O_EXCL:
-                raise
-            raise failure(errno.ESTALE) from None  # the node's kernel looks again, and opens what is there
-        self._register(loan.peer, call.handle, file, grant)
+        name = call.name or b""
+        self._register(loan.peer, call.handle, file := self._create_or_open(directory, name, call), grant)
         self._loans.forget_name(loan, name)
         self._loans.drain()
         made = Entry(b"", self._facts(loan.peer, file))
         return [made, self._entry(loan, directory, name)] if name else [made]
+
+    def _create_or_open(self, directory: Handle, name: bytes, call: wire.Create) -> Handle:
+        how = os.O_CREAT | os.O_EXCL if name else os.O_TMPFILE | call.flags & os.O_EXCL
+        for _ in range(_MOST_RACES):
+            try:
+                fd = os.open(name or b".", call.flags & _PASSED | how, stat.S_IMODE(call.mode), dir_fd=directory.fd)
+                return self._tree.adopt(fd, directory, name)
+            except FileExistsError:
+                if call.flags & os.O_EXCL:
+                    raise
+            with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as opened:  # it is removed again
+                opened.callback(os.close, (found := self._tree.enter(directory, name)).fd)
+                if not (call.may_exist and is_regular(found.key) and found.key[0] == directory.key[0]):
+                    break
+                return msgspec.structs.replace(found, fd=self._reopen(found, call.flags))
+        raise failure(errno.ESTALE)  # the node's kernel looks again, and opens what is there
 
     def _change_name(self, peer: Peer, directory: Handle, call: wire.Make | wire.Link | wire.Remove) -> None:
         if isinstance(call, wire.Remove):

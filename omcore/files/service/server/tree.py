@@ -14,6 +14,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from omcore.files.service.server import descriptors
 from omcore.files.service.server.hidden import Hidden, Identity, MountTable
 from omcore.files.service.wire import NO_END, Facts, Key, Place, failure
 from omcore.host.linux import file_calls, syscalls
@@ -21,7 +22,7 @@ from omcore.host.linux.file_calls import Statx
 
 SERVED_ATTRIBUTES = ("user.", "system.")
 _HANDLE = os.O_PATH | os.O_NOFOLLOW
-_MOST_DIRECTORIES, _HOLD_S = 512, 5.0
+_HOLD_S = 5.0
 _OTHER_NUMBER = 1 << 61
 _SHARED = stat.S_ISVTX | stat.S_IWOTH
 
@@ -40,6 +41,14 @@ class Handle(msgspec.Struct, frozen=True):
     def path(self) -> str:
         """A name for the calls that take no O_PATH descriptor."""
         return f"/proc/self/fd/{self.fd}"
+
+
+def present_path(directory: Handle) -> bytes:
+    """Return where a directory is now; nothing if it is removed, or too deep."""
+    with contextlib.suppress(OSError):
+        if os.fstat(directory.fd).st_nlink:
+            return os.readlink(os.fsencode(directory.path))
+    return b""
 
 
 def check_name(name: bytes) -> None:
@@ -68,13 +77,15 @@ class Aliases:
 
 
 class LaneHandles:
-    """One lane's handles.  Those of directories are closed when there are many, and found again by their paths."""
+    """One lane's handles.  Those of directories that nobody keeps are closed when there are many, and found by path."""
 
     def __init__(self, hidden: Hidden, mounts: MountTable, young_s: float, aliases: Aliases | None = None) -> None:
         self.mounts, self._aliases = mounts, aliases or Aliases({})
         self.files: dict[Key, list[Handle]] = {}  # open for a node, or held for it
         self._hidden, self._young_ns = hidden, int(young_s * 1e9)
-        self._directories: OrderedDict[Key, Handle] = OrderedDict()
+        self._directories: dict[Key, Handle] = {}
+        self._spare: OrderedDict[Key, None] = OrderedDict()  # the directories that nobody keeps, in the order of use
+        self._keepers: dict[Key, set[object]] = {}
         self._held: list[tuple[float, Handle]] = []
 
     def root(self) -> Handle:
@@ -88,9 +99,32 @@ class LaneHandles:
             with self._by_name(place) as found:
                 if not is_directory(found.key):
                     raise failure(errno.ENOTDIR)
-                handle = self._directories[place.key] = msgspec.structs.replace(found, fd=os.dup(found.fd))
-        self._directories.move_to_end(place.key)
-        return handle
+                return self.remember(found)
+        return self.remember(handle)
+
+    def remember(self, directory: Handle) -> Handle:
+        """Make a directory reachable by its key for a while, and return the handle for that."""
+        if (key := directory.key) not in self._directories:
+            self._directories[key] = msgspec.structs.replace(directory, fd=os.dup(directory.fd))
+        if key not in self._keepers:
+            self._spare[key] = None
+            self._spare.move_to_end(key)
+        return self._directories[key]
+
+    def keep(self, directory: Handle, keeper: object) -> None:
+        """Keep a result of `directory` open until `let_go`, if there is room."""
+        with contextlib.suppress(OSError):
+            descriptors.check_room()
+            self._keepers.setdefault(directory.key, set()).add(keeper)
+            self._spare.pop(directory.key, None)
+
+    def let_go(self, key: Key, keeper: object) -> None:
+        """Undo `keep`."""
+        if keepers := self._keepers.get(key):
+            keepers.discard(keeper)
+            if not keepers:
+                del self._keepers[key]
+                self._spare[key] = None
 
     @contextlib.contextmanager
     def reach(self, place: Place, by_key: bool = True) -> Iterator[Handle]:
@@ -259,7 +293,8 @@ class LaneHandles:
         self._held.append((time.monotonic() + _HOLD_S, handle))
 
     def drop(self, key: Key) -> None:
-        """Close the handle of a directory."""
+        """Close the handle of a directory that nobody keeps."""
+        self._spare.pop(key, None)
         if handle := self._directories.pop(key, None):
             os.close(handle.fd)
 
@@ -270,10 +305,11 @@ class LaneHandles:
                 return os.open(handle.path, os.O_RDONLY | os.O_DIRECTORY)
         return None
 
-    def trim(self, most: int = _MOST_DIRECTORIES) -> None:
+    def trim(self, most: int | None = None) -> None:
         """Close the handles that are too many or too old.  Call it between requests."""
-        while len(self._directories) > most:
-            self.drop(next(iter(self._directories)))
+        most = descriptors.most_spare() if most is None else most
+        while len(self._spare) > most:
+            self.drop(next(iter(self._spare)))
         while self._held and (len(self._held) > most or self._held[0][0] < time.monotonic()):
             self.close(self._held.pop(0)[1])
 
@@ -281,6 +317,11 @@ class LaneHandles:
 def is_directory(key: Key) -> bool:
     """Return whether a key is that of a directory."""
     return key[2] & 15 == stat.S_IFDIR >> 12
+
+
+def is_regular(key: Key) -> bool:
+    """Return whether a key is that of a regular file."""
+    return key[2] & 15 == stat.S_IFREG >> 12
 
 
 def _volume(directory: Handle, name: bytes, found: Statx) -> int:

@@ -19,6 +19,7 @@ from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
+from omcore.files.service.view.made_up_errors import SHORTAGES
 from omcore.files.service.view.name_requests import NameRequests
 from omcore.files.service.view.reading import BlockCache
 from omcore.files.service.view.twin import PAGE, Twin
@@ -112,9 +113,12 @@ class Files:
         if handle.at_home or node.frozen is not None:
             return
         handle.guest = self._guests.of(handle.thread)
-        with contextlib.suppress(OSError):
+        try:
             await self._open_at_home(handle, by_key=True, awaited=awaited)
             return
+        except OSError as error:
+            if handle.guest and error.errno in SHORTAGES:  # it would miss the file's changes
+                handle.guest.lose(SHORTAGES[error.errno])
         with contextlib.suppress(OSError):
             if node.last is not None:  # it may only have been renamed
                 await self._names.borrow(node.last[0], again=True)
@@ -228,11 +232,14 @@ class Files:
         guest, number = self._guests.acting(call.thread), next(self._link.handle_numbers)
         self._nodes.listing(directory).entries = None
         self._names.retrying.discard(call.thread)
-        change = wire.Create(directory.place(), name, number, flags & (_PASSED | os.O_EXCL), mode, umask)
+        may_exist = not (flags & os.O_TRUNC and self._link.writes_of(guest))  # see `Link.await_writes`
+        change = wire.Create(directory.place(), name, number, flags & (_PASSED | os.O_EXCL), mode, umask, may_exist)
         answer = await self._link.ask(directory.volume, change, guest)
         self._nodes.learn(answer.facts)
         handle = self._add(node := self._nodes.learn(answer.entries[0].facts), flags, call.thread, number)
         handle.guest, handle.at_home = guest, True
+        if node.twin and flags & os.O_TRUNC:
+            node.twin.cut(0)
         call.undo.append(partial(self._close, handle))
         named = name is not None and self._nodes.bind(directory, answer.entries[1]) is node
         self._nodes.made(directory, name or b"")

@@ -60,8 +60,8 @@ class KnownFile:
 
     __slots__ = (
         "content", "contested", "facts", "frozen", "gone", "grown", "handles", "known", "last", "listing",
-        "long_term", "mounted", "names", "number", "outdated", "ours", "paged", "reach", "running", "sure", "suspect",
-        "twin", "writes",
+        "long_term", "mounted", "names", "number", "outdated", "ours", "paged", "reach", "removed", "running", "sure",
+        "suspect", "twin", "writes",
     )  # fmt: skip
 
     def __init__(self, number: int, facts: Facts) -> None:
@@ -80,6 +80,7 @@ class KnownFile:
         self.long_term = -float("inf")  # when the kernel was last given a name of it for long
         self.grown = 0  # the size that another machine has given it while it was open, until the kernel has that
         self.paged = False  # the kernel may have pages
+        self.removed = False  # a directory that home has removed
         self.suspect = False  # it has changed, and its stamp may not show that
         self.contested = False  # another machine has written to it since it was opened
         self.ours = self.mounted = False  # a named pipe that a job on this node has made; the top of a mount
@@ -189,6 +190,8 @@ class Nodes:
         """Forget what home has recalled."""
         if node := self.by_key.get(recall.key):
             if recall.what == wire.GONE:
+                if node.listing and (child := node.listing.children.get(recall.name)):
+                    child.removed = recall.removed and child.is_directory
                 self.unbind(node, recall.name)
             else:
                 self.outdate(node, recall.what)
@@ -296,6 +299,7 @@ class Nodes:
             for other in list(node.names) if node.is_directory else ():
                 self.unbind(*other, keep=node)
             node.names.append(node.last)
+            node.removed = False
             node.sure = node.facts.lent and not node.writes
             if moved:
                 self.renamed(node)

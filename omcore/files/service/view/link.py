@@ -88,8 +88,11 @@ class Link:
 
         If one of them fails, the guest is lost by then, and `ask` refuses that change.
         """
-        own = (asked for asked in self.asked.values() if asked.guest is guest)
-        await finished(asked for asked in own if isinstance(asked.call, wire.Write))
+        await finished(self.writes_of(guest))
+
+    def writes_of(self, guest: Guest) -> list[Asked]:
+        """Return a guest's unanswered writes."""
+        return [asked for asked in self.asked.values() if asked.guest is guest and isinstance(asked.call, wire.Write)]
 
     def _submit(self, asked: Asked, its_turn: bool = False) -> None:
         """Serials count in the order of sending, so a request that has waited gets a new one."""

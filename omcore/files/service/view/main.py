@@ -186,9 +186,9 @@ class View:
             elif call.request.operation not in _CLEANING_UP and erased.is_met(call, self._guests, self._nodes):
                 call.mount.reply(call.request.unique, error=errno.EIO)
             elif isinstance(work.error, OSError):
-                number = work.error.errno  # the kernel takes ENOSYS to mean that it need never ask again
-                call.mount.reply(call.request.unique, error=number if number and number != errno.ENOSYS else errno.EIO)
+                call.mount.reply(call.request.unique, error=self._names.errors.failed(call, work.error.errno))
             else:
+                self._names.errors.succeeded(call, work.result())
                 delivered = call.mount.deliver(call.request.unique, work.result())
         for undo in () if delivered else call.undo:
             undo()
@@ -220,6 +220,7 @@ class View:
             self._serve_all()
             for returned in self._nodes.sweep([asked.call for asked in self._link.asked.values()]):
                 self._link.ask(returned.key[0], returned)
+            self._names.in_use.returned()
         finally:
             self._shrink_at = max(self._task.most_files, 2 * len(self._nodes.by_number))
             self._shrinking = False
@@ -238,12 +239,13 @@ class View:
         self._barriers.follow(directory.volume, self._order(mounter.TOUCH, b"/" + b"/".join(directory.path())))
 
     def _recalled(self, recall: wire.Recall) -> None:
-        """A directory that has lost its name may be a job's working directory, and have another one beside it."""
+        """A directory that has lost its name may be a job's working directory, or above one."""
         parent = self._nodes.by_key.get(recall.key)
         child = parent.listing.children.get(recall.name) if parent and parent.listing else None
         self._nodes.recalled(recall)
         if parent and child and child.is_directory and child.known:
             self._barriers.follow(parent.volume, self._names.borrow(parent))
+            self._barriers.follow(parent.volume, self._names.in_use.follow(child))
 
     async def _mount(self, points: list[bytes], before: Future[None] | None) -> None:
         """Give each of home's mounts one here, so that inode numbers are exact and cannot collide."""

@@ -7,16 +7,19 @@ import os
 import stat
 import struct
 import time
+from functools import partial
 
 import msgspec
 
 from omcore.files.service import wire
 from omcore.files.service.view.callers import is_opening
+from omcore.files.service.view.directories_in_use import DirectoriesInUse
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import KernelRequest
 from omcore.files.service.view.known_files import KnownFile, Listing, Nodes, inode
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
+from omcore.files.service.view.made_up_errors import MadeUpErrors
 from omcore.files.service.view.mount_points import MountPoints
 from omcore.files.service.view.names_ahead import NamesAhead
 from omcore.files.service.wire import failure
@@ -40,6 +43,8 @@ class NameRequests:
     ) -> None:
         self.points, self._most_files = points, most_files
         self._loop, self._link, self._nodes, self._guests = loop, link, nodes, guests
+        self.in_use = DirectoriesInUse(loop, link, nodes, self.resolve)
+        self.errors = MadeUpErrors(loop, nodes, guests)
         self.retrying: set[int] = set()  # threads whose open() has met ESTALE; the kernel tries once more
         self._reading: dict[int, tuple[Entries, bool]] = {}  # of each open directory, and whether that is all
         self._scanning: set[int] = set()  # the open directories for which home keeps a descriptor
@@ -79,7 +84,8 @@ class NameRequests:
         if fresh := name not in listing.children and worth_listing:
             await self.borrow(directory)
         if node := listing.children.get(name):
-            if node.is_directory or (node.sure and (node.facts.old or not hold)):
+            may_change = not (directory if node.is_directory else node).facts.old
+            if (node.is_directory or node.sure) and not (hold and may_change):
                 if listing.ahead:
                     listing.ahead.used()
                 return node
@@ -136,7 +142,7 @@ class NameRequests:
     async def lookup(self, call: KernelRequest) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
         try:
-            node = await self.find(directory, name, call.thread in self.retrying)
+            node = await self.find(directory, name, hold=self.errors.is_second_try(call))
         except FileNotFoundError:
             if (absence := self._nodes.absence(call.mount, directory, name)) is None:
                 raise
@@ -163,7 +169,8 @@ class NameRequests:
         except OSError as error:  # a new pod must find a held name to cover it, also while home replaces its file
             if error.errno != errno.ESTALE:
                 raise
-            if stat.S_ISFIFO(node.facts.mode) or stat.S_ISSOCK(node.facts.mode):  # it lives on here without a name
+            is_channel = stat.S_ISFIFO(node.facts.mode) or stat.S_ISSOCK(node.facts.mode)
+            if is_channel or (node.removed and self.in_use.is_open(node)):  # it lives on here without a name
                 node.facts = msgspec.structs.replace(node.facts, links=0)
             elif not self.points.holds(node):
                 raise
@@ -205,8 +212,11 @@ class NameRequests:
 
     async def access(self, call: KernelRequest) -> bytes:
         await self.refresh(node := self._nodes.of(call))
-        if struct.unpack_from("<I", call.body)[0] & ~node.facts.may:
+        (wanted,) = struct.unpack_from("<I", call.body)
+        if wanted & ~node.facts.may:
             raise failure(errno.EACCES)
+        if wanted == os.X_OK and node.is_directory:  # as chdir() asks
+            self.in_use.entered(node)
         return b""
 
     async def readlink(self, call: KernelRequest) -> bytes:
@@ -335,7 +345,8 @@ class NameRequests:
         if not node.facts.may & os.R_OK:
             raise failure(errno.EACCES)
         self._reading[handle := next(self._link.handle_numbers)] = [], False
-        call.undo.append(lambda: self._reading.pop(handle))
+        self.in_use.opened(handle, node)
+        call.undo += partial(self._reading.pop, handle), partial(self.in_use.closed, handle)
         return struct.pack("<QI4x", handle, 0)
 
     async def _entries(self, directory: KnownFile, handle: int, position: int, thread: int) -> Entries:
@@ -383,6 +394,7 @@ class NameRequests:
     async def releasedir(self, call: KernelRequest) -> bytes:
         (handle,) = struct.unpack_from("<Q", call.body)
         self._reading.pop(handle, None)
+        self.in_use.closed(handle)
         if handle in self._scanning:
             self._scanning.remove(handle)
             self._link.ask(self._nodes.of(call).volume, wire.Close(handle))

@@ -83,6 +83,7 @@ class Recovery:
         if self._link.session != session:
             return
         self._link.resume()
+        self._names.in_use.new_session()
         for guest in self._guests.by_grant.values():
             for volume in list(guest.unsafe):
                 self._link.ask(volume, wire.Secure(), guest)
