@@ -81,6 +81,18 @@ def test_the_cache_drops_what_was_used_longest_ago_but_no_open_file(tmp_path):
     assert sorted(path.stem for path in tmp_path.iterdir()) == ["new", "open", "used"]
 
 
+def test_the_cache_gives_half_of_its_room_up_at_a_quota(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise wire.failure(errno.EDQUOT)
+
+    cache = Cache(str(tmp_path), 1 << 20)
+    for name in "abcd":
+        cache.keep(name, 0, b"x")
+    monkeypatch.setattr("omcore.files.service.view.cache.write_all", refuse)
+    cache.keep("e", 0, b"x")
+    assert sorted(path.stem for path in tmp_path.iterdir()) == ["c", "d"]
+
+
 @pytest.mark.parametrize("damage", [lambda *_: b"", lambda own, _: own[:-1], lambda own, _: bytes(len(own)), max])
 def test_a_block_that_a_power_cut_has_torn_is_not_read(tmp_path, damage):
     cache = Cache(str(tmp_path), 1 << 20)

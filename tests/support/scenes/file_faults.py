@@ -352,5 +352,29 @@ def a_job_that_opens_more_than_the_server_may_is_lost_and_no_other_notices(home,
             os.close(fd)
 
 
+def free_bytes(path):
+    return (disk := os.statvfs(path)).f_bavail * disk.f_frsize
+
+
+@scene
+def the_cache_leaves_half_of_the_free_room_and_shrinks_when_its_disk_fills(home, a, b):
+    sh("for f in $(seq 24); do head -c 500k /dev/urandom >$f; done", home)
+    age()
+    (cache := BASE / "cache-modest-cache").mkdir()
+    syscalls.mount("small", str(cache), "tmpfs", 0, "size=8m")
+    assert sh("cat * | cksum", Node("modest-cache")(home)) == sh("cat * | cksum", home)
+    assert 3900 << 10 < free_bytes(cache) < 6 << 20
+    sh("cat /dev/zero >ballast || :", cache)
+    wait_for(lambda: free_bytes(cache) > 1 << 20)
+
+
+@scene
+def no_file_that_only_its_owner_may_read_is_fetched_ahead(home, a, b):
+    sh("echo wanted >config; echo public >notes; echo secret >deploy_key; chmod 644 *; chmod 600 deploy_key", home)
+    age()
+    assert Node("discreet")(home / "config").read_text() == "wanted\n"
+    assert sh("cat *.0 | grep -aoE 'public|secret'", BASE / "cache-discreet") == "public\n"
+
+
 if __name__ == "__main__":
     main(sys.argv[1:], FAULTS)

@@ -7,7 +7,9 @@ carries a checksum, which a new view checks before it trusts the block.  What ca
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import time
 import zlib
 from collections import OrderedDict
 
@@ -16,6 +18,7 @@ from omcore.common.writing import write_all
 PASSING = "young-"
 """The prefix of names that mean nothing to another view."""
 _LEAST_BYTES, _MOST_BLOCKS, _SUM = 4096, 200_000, 4
+_REFUSAL_S = 60.0
 
 
 class Version:
@@ -30,13 +33,17 @@ class Version:
 
 
 class Cache:
-    """A private directory of at most `limit` bytes.  What was used longest ago goes first, but no open file."""
+    """A private directory of at most `limit` bytes.  What was used longest ago goes first, but no open file.
 
-    def __init__(self, directory: str, limit: int) -> None:
+    That limit is `most_bytes`, or half of the room that the disk would have without the cache.
+    """
+
+    def __init__(self, directory: str, most_bytes: int) -> None:
         os.makedirs(directory, 0o700, exist_ok=True)
         if os.stat(directory).st_uid == os.geteuid():  # else root's engine keeps it private
             os.chmod(directory, 0o700)
-        self.directory, self.limit = directory, limit
+        self.directory, self.limit, self._most_bytes = directory, most_bytes, most_bytes
+        self._after_refusal, self._refusal_ends = most_bytes, 0.0
         self.used = self._count = 0
         self._versions: OrderedDict[str, Version] = OrderedDict()
         with os.scandir(directory) as entries:
@@ -47,7 +54,24 @@ class Cache:
                 self._add(name, int(block), size).unchecked.add(int(block))
         for name in [name for name in self._versions if name.startswith(PASSING)]:
             self.discard(name)
+        self.fit()
+
+    def fit(self) -> None:
+        """Follow the free room of the disk."""
         self.reserve(0)
+
+    def _present_limit(self) -> int:
+        limit = self._after_refusal if time.monotonic() < self._refusal_ends else self._most_bytes
+        with contextlib.suppress(OSError):  # the directory is gone, and takes nothing
+            disk = os.statvfs(self.directory)
+            if disk.f_blocks:  # else it does not tell
+                return min(limit, (disk.f_bavail * disk.f_frsize + self.used) // 2)
+        return limit
+
+    def _refused(self) -> None:
+        """Give half of the room up for a while.  A quota does not show in the free room."""
+        self._after_refusal, self._refusal_ends = self.used // 2, time.monotonic() + _REFUSAL_S
+        self.fit()
 
     def _add(self, name: str, block: int, size: int) -> Version:
         version = self._versions.setdefault(name, Version())
@@ -96,13 +120,16 @@ class Cache:
         try:
             with open(f"{self.directory}/{name}.{block}", "wb", buffering=0) as file:
                 write_all(file.fileno(), _checksum(name, block, data) + data)
-        except OSError:
+        except OSError as error:
             self._remove(name, version, block)
             if not version.blocks and not version.pins:
                 del self._versions[name]
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                self._refused()
 
     def reserve(self, size: int) -> bool:
         """Make room and count it as used; False if open files take too much."""
+        self.limit = self._present_limit()
         for _ in range(len(self._versions)):
             if self.used + size <= self.limit and self._count < _MOST_BLOCKS:
                 break

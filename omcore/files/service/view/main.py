@@ -98,6 +98,7 @@ class View:
             if not guest.pods and (removed or guest.abandoned or now > guest.used + patience):
                 del guests[guest.grant]
         self._recovery.remember()
+        self._cache.fit()
         self._points.refresh()
         self._nodes.name_order.tidy()
         self._nodes.page_order.tidy()

@@ -63,7 +63,8 @@ class BlockCache:
             facts = sibling.facts
             small = stat.S_ISREG(facts.mode) and 0 < facts.size <= wire.SMALL
             alike = other.endswith(kind) if kind else b"." not in other and not facts.mode & stat.S_IXUSR
-            if small and alike and facts.old and sibling.sure and facts.size <= room:
+            is_private = not facts.mode & (stat.S_IRGRP | stat.S_IROTH)  # it must not reach this disk unasked
+            if small and alike and not is_private and facts.old and sibling.sure and facts.size <= room:
                 content = self._nodes.content(sibling)
                 if content.name not in wanted and content.name not in self._batches and not self.is_cached(content):
                     wanted[content.name], room = other, room - facts.size
