@@ -5,11 +5,13 @@ They run like those of `file_service.py`.
 
 import contextlib
 import errno
+import fcntl
 import mmap
 import os
 import resource
 import shutil
 import signal
+import struct
 import subprocess
 import sys
 import time
@@ -374,6 +376,37 @@ def no_file_that_only_its_owner_may_read_is_fetched_ahead(home, a, b):
     age()
     assert Node("discreet")(home / "config").read_text() == "wanted\n"
     assert sh("cat *.0 | grep -aoE 'public|secret'", BASE / "cache-discreet") == "public\n"
+
+
+LEASING = """
+import fcntl, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGIO})
+fcntl.fcntl(os.open("f", os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_RDLCK)
+print(flush=True), signal.sigwait({signal.SIGIO}), print(flush=True), input()
+"""
+
+
+@scene
+def an_open_waits_for_the_end_of_a_lease_at_home(home, a, b):
+    (home / "f").touch()
+    holder = python(LEASING, home)
+    job = subprocess.Popen(["sh", "-c", "echo new >>f"], cwd=a(home))
+    holder.stdout.readline()
+    assert error_of(os.open, b(home / "f"), os.O_WRONLY | os.O_NONBLOCK) == errno.EAGAIN
+    holder.communicate("\n")
+    assert (job.wait(), (home / "f").read_text()) == (0, "new\n")
+
+
+@scene
+def the_holder_of_a_lock_on_the_same_node_is_named(home, a, b):
+    holder = python(
+        "import fcntl; fcntl.lockf(f := open('f', 'w'), fcntl.LOCK_EX); print(flush=True); input()", a(home)
+    )
+    lock = struct.Struct("hhqqi4x")
+    with a(home / "f").open() as file:
+        found = lock.unpack(fcntl.fcntl(file, fcntl.F_GETLK, lock.pack(fcntl.F_RDLCK, 0, 0, 0, 0)))
+    holder.communicate("\n")
+    assert (found[0], found[4]) == (fcntl.F_WRLCK, holder.pid)
 
 
 if __name__ == "__main__":

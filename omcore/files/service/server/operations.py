@@ -265,7 +265,8 @@ class Operations:
             except FileExistsError:
                 if call.flags & os.O_EXCL:
                     raise
-            with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as opened:  # it is removed again
+            # It may be removed again, or have a lease, for which only `Open` waits.
+            with contextlib.suppress(FileNotFoundError, BlockingIOError), contextlib.ExitStack() as opened:
                 opened.callback(os.close, (found := self._tree.enter(directory, name)).fd)
                 if not (call.may_exist and is_regular(found.key) and found.key[0] == directory.key[0]):
                     break

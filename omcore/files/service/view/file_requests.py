@@ -29,7 +29,7 @@ from omcore.forwarding import fuse
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _EXECUTES, _FROM_MAPPING, _KEEP_SIZE = 0x20, 1, 1
 _MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
-_REST_S = 5.0
+_REST_S, _LEASE_S = 5.0, 0.05
 _LIBRARY = re.compile(rb"\.so(\.\d+)*$")
 _ONLY_LOADED = re.compile(rb"(\.so(\.\d+)*|\.so\.cache|\.pyc)$")
 """Closing such a file is no request.  A reader's fcntl() lock on it ends with its last descriptor, not its first."""
@@ -59,6 +59,7 @@ class Files:
 
     def _add(self, node: KnownFile, flags: int, thread: int, number: int = 0) -> OpenHandle:
         handle = OpenHandle(number or next(self._link.handle_numbers), node, flags & _PASSED, thread)
+        handle.may_wait = not flags & os.O_NONBLOCK
         self.handles[handle.number] = handle
         node.handles += (handle,)
         return handle
@@ -127,13 +128,23 @@ class Files:
         self._nodes.freeze(node, handle.content)
 
     def _open_at_home(self, handle: OpenHandle, by_key: bool, awaited: bool = True) -> Future[None]:
-        async def opening() -> None:
+        def ask() -> Future[wire.Answer]:
             again = self._guests.is_restore(handle.thread)
             call = wire.Open(handle.node.place(), handle.number, handle.flags, by_key=by_key, again=again)
             writes = handle.flags & (os.O_ACCMODE | os.O_TRUNC)
             asked = self._link.ask(handle.node.volume, call, handle.guest if writes else None)
             asked.depth *= awaited  # else it delays no program, and is no trip
-            answer = await asked
+            return asked
+
+        async def opening() -> None:
+            while True:
+                try:
+                    answer = await ask()
+                    break
+                except BlockingIOError:  # home's kernel is breaking a lease, which ends within 45 s by default
+                    if not handle.may_wait:
+                        raise
+                await self._loop.sleep(_LEASE_S)
             handle.at_home = True
             self._nodes.learn(answer.facts)
 

@@ -134,6 +134,7 @@ class OpenHandle:
         self.number, self.node, self.flags, self.thread = number, node, flags, thread
         self.guest: Guest | None = None
         self.at_home = self.executes = False
+        self.may_wait = True  # for the end of a lease
         self.opening: Future[None] | None = None
         self.fetching: Future[None] | None = None
         self.last_write: Future[wire.Answer] | None = None

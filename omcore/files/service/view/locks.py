@@ -77,12 +77,17 @@ class Locks:
         self._nodes.learn(answer.facts)
         if test:
             kind, start, end = answer.numbers
-            return struct.pack("<qqII", start, end, kind, 0)
+            return struct.pack("<qqII", start, end, kind, self._pid_of(node, owner, (kind, start, end)))
         holder.pid = pid or holder.pid  # an unlock names nobody
         holder.ranges = with_range(holder.ranges, kind, start, end)
         if kind != fcntl.F_UNLCK:
             await self._see_last_holder(node, had_guard, answer.needs_barrier)
         return b""
+
+    def _pid_of(self, node: KnownFile, asker: int, lock: Range) -> int:
+        """Return who holds a lock of fcntl(); 0 if that is on another machine, for which FUSE has no number."""
+        others = (holder for holder in self.held.get(node, {}).values() if holder.owner not in (None, asker))
+        return next((holder.pid for holder in others if lock in holder.ranges), 0)
 
     async def _wait(self, call: KernelRequest, node: KnownFile, wanted: wire.Lock, pause_s: float) -> None:
         """Raise EDEADLK, as the kernel would, if those who have the lock on this node wait for its owner."""
