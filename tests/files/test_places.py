@@ -7,6 +7,7 @@ import pytest
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places import in_use, passages, proof, survey
 from omcore.files.places.table import Work, is_proven, table_for
+from omcore.host.linux import procfs
 from omcore.protocol.messages.disks import DIRECTORY, UNUSED, AskMarks, Disk, Disks, Mark
 from omcore.types import PlaceTable, replace
 
@@ -249,3 +250,20 @@ def test_passages_lead_to_shared_disks_also_by_links_but_not_where_the_user_can_
     table = passages.find(passages.Ways(PlaceTable((top,), ("/", *shared, *home.own_paths)), found))
     assert [path.removeprefix(top) for path in table.passages] == ["", "/local", "/nfs", "/nfs/a", "/srv", "/srv/links"]
     assert [table.leads_through_home(path) for path in (*shared, f"{top}/nfs/usb")] == [False, True, True, True]
+
+
+@pytest.mark.io
+def test_an_image_inside_a_shared_disk_is_not_shared_but_those_of_containers_do_not_count(monkeypatch):
+    lines = (
+        b"1 0 8:1 / / rw - ext4 /dev/sda rw",
+        b"2 1 0:2 / /home rw - nfs4 server:/home rw,addr=192.0.2.1",
+        b"3 2 0:3 / /home/ann/data ro - squashfs /dev/loop0 ro",
+        b"4 1 0:4 / /var/lib/docker/1/merged rw - overlay overlay rw",
+    )
+
+    def with_mounts(count, boot):
+        monkeypatch.setattr(procfs, "mounts", lambda: list(map(procfs.Mount, lines[:count])))
+        return replace(survey.disks((), for_root=False), boot=boot)
+
+    found = begun(with_mounts(4, "a"), with_mounts(2, "b"), **{"home/ann/data": Mark(1, 9, 3)})
+    assert found.regions == {"/": False, "/home": True, "/home/ann/data": False}

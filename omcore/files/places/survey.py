@@ -41,7 +41,8 @@ from omcore.types.places import is_within
 
 _LOOK_S, _RPM_S = 3.0, 20.0
 LONGEST_PATH, _MOST_NAMED = 300, 64
-_OF_CONTAINERS = ("overlay", "squashfs", "nsfs")  # a machine may have hundreds, and mounts more all the time
+_IMAGES, _OF_CONTAINERS = ("overlay", "squashfs"), ("/var/lib", "/var/snap", "/snap")
+"""In these places a machine may have hundreds of images, and mounts more all the time."""
 _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
 KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
@@ -102,7 +103,8 @@ def _counts(mount: procfs.Mount) -> bool:
     if mount.point == "/":
         return True
     plain = mount.point.isprintable() and len(mount.point) <= LONGEST_PATH
-    return plain and mount.kind not in _OF_CONTAINERS and not is_within(mount.point, *KERNEL)
+    of_container = mount.kind == "nsfs" or (mount.kind in _IMAGES and is_within(mount.point, *_OF_CONTAINERS))
+    return plain and not of_container and not is_within(mount.point, *KERNEL)
 
 
 def _export(mount: procfs.Mount) -> str:
