@@ -21,9 +21,10 @@ import pytest
 
 from omcore.files.service.view.order import LONG_TERM_S
 from omcore.host.linux import syscalls
+from omcore.host.linux.call_numbers import NATIVE
 from tests.support.scenes import file_disks
 from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, signal_server
-from tests.support.scenes.file_traps import error_of, server_stopped
+from tests.support.scenes.file_traps import error_of, read_after_barrier, server_stopped
 from tests.support.waiting import wait_for
 
 FAULTS = {}
@@ -407,6 +408,33 @@ def the_holder_of_a_lock_on_the_same_node_is_named(home, a, b):
         found = lock.unpack(fcntl.fcntl(file, fcntl.F_GETLK, lock.pack(fcntl.F_RDLCK, 0, 0, 0, 0)))
     holder.communicate("\n")
     assert (found[0], found[4]) == (fcntl.F_WRLCK, holder.pid)
+
+
+SUBMITTING = """
+import ctypes, struct
+call, context, text = ctypes.CDLL(None).syscall, ctypes.c_ulong(), ctypes.create_string_buffer(b"new")
+fd = os.open("f", os.O_RDWR)
+write = ctypes.create_string_buffer(struct.pack("16xHHIQQ24x", 1, 0, fd, ctypes.addressof(text), 3))
+assert call({io_setup}, 1, ctypes.byref(context)) == 0
+print(flush=True), input()
+assert call({io_submit}, context, 1, ctypes.byref(ctypes.pointer(write))) == 1
+print(flush=True), input()
+"""
+
+
+@scene
+def a_write_by_io_submit_at_home_shows_although_it_makes_no_event(home, a, b):
+    if "io_setup" not in NATIVE:
+        return
+    (home / "f").write_text("old")
+    writer = python(SUBMITTING.format_map(NATIVE), home)
+    age()
+    node = Node("asynchronous")
+    over = time.monotonic() + 2.0  # by then the server has searched for mappings since the file's last change
+    wait_for(lambda: read_after_barrier(node, home / "f") == b"old" and time.monotonic() > over)
+    let_continue(writer), writer.stdout.readline()
+    assert read_after_barrier(node, home / "f") == b"new"
+    writer.communicate("\n")
 
 
 if __name__ == "__main__":

@@ -1,19 +1,26 @@
-"""Finds the files that programs at home have mapped for writing.  Neither inotify nor a stamp tells of such a write."""
+"""Finds the files that programs at home have mapped for writing.  Neither inotify nor a stamp tells of such a write.
+
+io_submit() makes no event either.  So all that a process which uses it has open for writing counts as mapped.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import stat
 import threading
 import time
+from collections.abc import Iterator
 
 import msgspec
 
 from omcore.capture.temp_files.home_search import COARSE_NS
 from omcore.files.service.process import in_thread
 from omcore.files.service.server.tree import Aliases
-from omcore.host.linux import procfs
+from omcore.host.linux import file_calls, procfs
 
 _HOLDS_S, _WAIT_S = 1.0, 0.5
+_RING = "/[aio]"  # the mapping that io_setup() makes
 _SHARE = 50  # a search holds for so many times the CPU time that it has taken
 
 
@@ -55,9 +62,22 @@ class Mappers:
         try:
             for pid in procfs.pids():
                 with contextlib.suppress(OSError):  # it has ended, or is another user's
-                    inodes.update(one.inode for one in procfs.shared_for_writing(pid))
+                    mappings = procfs.shared_for_writing(pid)
+                    inodes.update(one.inode for one in mappings)
+                    if any(one.path.startswith(_RING) for one in mappings):
+                        inodes.update(_open_for_writing(pid))
             self.found = Mapped(began_ns, self._aliases.numbers(inodes))
             self._holds_s = max(_HOLDS_S, _SHARE * time.thread_time())
         finally:
             self._done.set()
             self._searching.release()
+
+
+def _open_for_writing(pid: int) -> Iterator[int]:
+    """Yield inodes.  No file server is asked, since it may be dead."""
+    for _, number, _ in procfs.descriptors([pid]):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as opened:
+            if os.lstat(link := f"/proc/{pid}/fd/{number}").st_mode & stat.S_IWUSR:
+                opened.callback(os.close, fd := os.open(link, os.O_PATH))
+                if stat.S_ISREG((found := file_calls.status(fd, cached=True)).mode):
+                    yield found.identity[1]
