@@ -64,7 +64,7 @@ class FileServer:
                 tuple(ports),
                 tmp_since_ns=tmp_since_ns,
                 tmp_named=tmp_named,
-                pipes=pipes,
+                pipes=tuple(server_calls.pipe_name(os.fsencode(path)) for path in pipes),
             )
             door = self._ask(grant)[0].door
         except OSError:

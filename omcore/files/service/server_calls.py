@@ -22,6 +22,11 @@ class Grant(msgspec.Struct, frozen=True, tag=True):
     tmp_erased: bool = False  # by a reboot, and nobody knows what the job had there; the server sets it
 
 
+def pipe_name(path: bytes) -> str:
+    """Return a path as `Grant.pipes` has it.  A grant is stored as JSON, and a path need not be text."""
+    return path.decode(errors="backslashreplace")
+
+
 class Fence(msgspec.Struct, frozen=True, tag=True):
     """Ends a job's grants up to this epoch for good.  After the reply, none of their changes takes effect."""
 

@@ -437,5 +437,12 @@ def a_write_by_io_submit_at_home_shows_although_it_makes_no_event(home, a, b):
     writer.communicate("\n")
 
 
+@scene
+def a_pipe_whose_name_is_no_text_goes_with_its_job(home, a, b):
+    os.mkfifo(pipe := home / os.fsdecode(b"caf\xe9"))
+    SERVER.grant("piping", (0, 1), "before", BASE / "lease-pipe", "127.0.0.1", pipes=(str(pipe),))
+    os.close(os.open(Node("piping")(pipe), os.O_RDWR))
+
+
 if __name__ == "__main__":
     main(sys.argv[1:], FAULTS)

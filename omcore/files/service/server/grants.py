@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.common import stored
-from omcore.files.service.server_calls import Grant
+from omcore.files.service.server_calls import Grant, pipe_name
 
 _MOST_FENCES, _MOST_CLOSED, _MOST_BYTES = 10_000, 2000, 32 << 20
 _RECORD = "server.json"
@@ -91,7 +91,7 @@ class Grants:
 
     def has_pipe(self, job: str | None, names: tuple[bytes, ...] | None) -> bool:
         """Return whether a job has made this named pipe before it left its home."""
-        path = os.fsdecode(b"/".join((b"", *(names or ()))))
+        path = pipe_name(b"/".join((b"", *(names or ()))))
         return any(grant.job == job and path in grant.pipes for grant in self.record.grants.values())
 
     def add(self, grant: Grant) -> tuple[str, bytes, bytes]:
