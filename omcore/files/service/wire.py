@@ -361,6 +361,7 @@ class Answer(Message, frozen=True, tag=True):
     numbers: tuple[int, ...] = ()
     needs_barrier: bool = False  # with a lock: its last holder's changes on other volumes may not be recalled yet
     erased: Erased | None = None  # in the answer to `Hello`
+    incarnation: bytes = b""  # there too: it changes when home's runtime directory is lost, as in a power cut
 
 
 class Recall(Message, frozen=True, tag=True):

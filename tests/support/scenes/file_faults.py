@@ -444,5 +444,15 @@ def a_pipe_whose_name_is_no_text_goes_with_its_job(home, a, b):
     os.close(os.open(Node("piping")(pipe), os.O_RDWR))
 
 
+@scene
+def a_power_cut_in_a_lab_is_a_crash_although_the_kernel_runs_on(home, a, b):
+    """It comes last, since it loses all jobs that have just written."""
+    writer = Node("unplugged")
+    writer(home / "f").write_text("1"), writer.barrier()
+    signal_server(signal.SIGKILL), shutil.rmtree(SERVER.task.place)
+    SERVER.review()
+    assert "crashed" in writer.barrier().lost
+
+
 if __name__ == "__main__":
     main(sys.argv[1:], FAULTS)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import secrets
 import signal
 import socket
 import threading
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
+from pathlib import Path
 
 import msgspec
 
@@ -38,6 +40,17 @@ _IDLE_S, _LANE_S = 3.0, 15.0
 _decode = msgspec.msgpack.Decoder(server_calls.ServerCall).decode
 
 
+def _incarnation(place: str) -> bytes:
+    """Return a word that lasts as long as a directory.  The hosts of a lab keep their boot id through a power cut."""
+    path = Path(place, "incarnation")
+    with contextlib.suppress(FileNotFoundError):
+        return path.read_bytes()
+    with contextlib.suppress(OSError):  # a full disk must not keep home's files from its jobs
+        path.write_bytes(word := secrets.token_bytes(8))
+        return word
+    return b""
+
+
 class Server:
     """A home's file server."""
 
@@ -47,7 +60,7 @@ class Server:
         self._task, self._calls = task, process.listen(task.place)
         self._grants, self._escrow = Grants(task.store, linked=task.owner is not None), Escrow()
         self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
-        self._boot = procfs.read_file(procfs.BOOT_ID)
+        self._boot, self._incarnation = procfs.read_file(procfs.BOOT_ID), _incarnation(task.place)
         tree = LaneHandles(self._hidden, self._mounts, task.young_s)
         self._tmp = KeptTmp(task.store, self._boot, tuple(self._with_tmp()), tree)
         if (erased := self._tmp.erased) and erased.names is None:
@@ -203,7 +216,8 @@ class Server:
             os.close(root.fd)
         done = self._grants.record.closed.get(hello.before.hex(), -1)
         numbers = os.geteuid(), os.getegid(), done
-        return wire.Answer(facts=facts, data=self._boot, numbers=numbers, erased=self._tmp.erased)
+        erased = self._tmp.erased
+        return wire.Answer(facts=facts, data=self._boot, numbers=numbers, erased=erased, incarnation=self._incarnation)
 
     def _barrier(self, peer: Peer, request: wire.Request, call: wire.Barrier) -> None:
         self._mounts.refresh()

@@ -42,7 +42,7 @@ class Recovery:
     ) -> None:
         self._link, self._nodes, self._names = link, nodes, names
         self._files, self._locks, self._guests = files, locks, guests
-        self._session = self._boot = b""
+        self._session = self._boot = self._incarnation = b""
         self._notes, self._noted = Path(cache, "directories"), list[wire.Place]()
         self.resumed: Future[None] = Future()
         self.comparing: list[tuple[int, Future[None]]] = []  # with their volumes
@@ -70,10 +70,11 @@ class Recovery:
         welcome = await self._link.ask(0, wire.Hello(self._session), urgent=True)
         uid, gid, done = welcome.numbers
         first, self._nodes.home_ids = not self._boot, (uid, gid)
-        self._judge(rebooted=welcome.data != self._boot, done=done)
+        incarnations = {self._incarnation, welcome.incarnation} - {b""}
+        self._judge(rebooted=welcome.data != self._boot or len(incarnations) > 1, done=done)
         if welcome.erased:
             erased.note(welcome.erased, self._guests)
-        self._session, self._boot = session, welcome.data
+        self._session, self._boot, self._incarnation = session, welcome.data, welcome.incarnation
         if first:
             self._nodes.root = self._nodes.learn(welcome.facts)
         elif welcome.facts and welcome.facts.key != self._nodes.root.facts.key:  # a root that is made at each boot
