@@ -60,14 +60,16 @@ def test_a_library_that_a_script_has_loaded_is_evidence(tmp_path, monkeypatch):
     assert losses(words) == ["clock"]
 
 
-def test_a_glibc_whose_code_is_unknown_loses_the_clocks(tmp_path, monkeypatch):
-    subprocess.run(["gcc", "-xc", "-o", tmp_path / "program", "-"], input=WAITS % "clock()", text=True, check=True)
+@pytest.mark.parametrize(("call", "lost"), [("getrusage(0, 0)", ["getrusage"]), ("clock()", []), ("times(0)", [])])
+def test_a_function_of_glibc_whose_code_is_unknown_loses_only_its_own_clocks(call, lost, tmp_path, monkeypatch):
+    source = "#include <sys/resource.h>\n#include <sys/times.h>\n" + WAITS % call
+    subprocess.run(["gcc", "-w", "-xc", "-o", tmp_path / "program", "-"], input=source, text=True, check=True)
     code = Path(next(one.path for one in procfs.maps("self") if one.path.endswith("/libc.so.6"))).read_bytes()
     monkeypatch.setattr(findings, "_NOTED_CPU_NS", 0)
     monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
     usual, equivalent = bytes.fromhex("b862000000 0f05"), bytes.fromhex("6a62 58 6690 0f05")  # of getrusage()
     (tmp_path / "libc.so.6").write_bytes(code.replace(usual, equivalent))
-    assert losses([tmp_path / "program"]) == ["clock"]
+    assert losses([tmp_path / "program"]) == lost
 
 
 TIMER = """

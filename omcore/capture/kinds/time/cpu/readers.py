@@ -17,7 +17,16 @@ from omcore.host.linux import procfs
 
 _IS_X86 = os.uname().machine == "x86_64"
 _PATCHED = ("libc.so.6", "/libc-2.31.so", "/libc-2.32.so", "/libc-2.33.so")
-_OF_C = (b"clock", b"times", b"getrusage", b"_gfortran_cpu_time_4", b"_gfortran_cpu_time_8")
+_CLOCK = "clock_gettime"
+_OF_C = {
+    b"clock": _CLOCK,
+    b"times": "times",
+    b"getrusage": "getrusage",
+    b"_gfortran_cpu_time_4": "getrusage",
+    b"_gfortran_cpu_time_8": "getrusage",
+}
+"""With the function of the C library that each needs patched."""
+_WITH_CHILDREN = (b"times", b"getrusage")  # they also tell the times that wait4() has collected
 _OF_PARENTS = (b"wait3", b"wait4")
 _OF_RUNTIMES = frozenset(
     b"Py_BytesMain Py_Main perl_run shell_builtins napi_get_version luaL_openlibs JNI_CreateJavaVM Rf_initEmbeddedR"
@@ -54,13 +63,19 @@ def lost_call(pid: int) -> str:
     if name := _of_go(program):  # it calls the kernel itself
         return name
     paths = list(dict.fromkeys(one.path for one in procfs.maps(pid) if one.inode and "x" in one.permissions))
-    if _IS_X86 and not pod_processes.filters_calls(pid) and any(_can_be_patched(pid, path) for path in paths):
+    patched = set[str]()
+    if _IS_X86 and not pod_processes.filters_calls(pid):
+        patched.update(*(_patched_in(pid, path) for path in paths))
+    lost = [name for name, function in _OF_C.items() if function not in patched]
+    if "wait4" not in patched and procfs.children(pid):
+        lost += _WITH_CHILDREN
+    if not lost:
         return ""
     found = set(_imports(program))
     for path in paths:
         with contextlib.suppress(OSError):  # it has been deleted
             found.update(_imports(_File(f"/proc/{pid}/root{path}")))
-    return next((name.decode() for name in _OF_C if name in found), "")
+    return next((name.decode() for name in lost if name in found), "")
 
 
 def times_children(pid: int) -> bool:
@@ -68,27 +83,29 @@ def times_children(pid: int) -> bool:
     return not _imports(_File(f"/proc/{pid}/exe")).isdisjoint(_OF_PARENTS)
 
 
-def _can_be_patched(pid: int, path: str) -> bool:
+def _patched_in(pid: int, path: str) -> frozenset[str]:
     if not path.removesuffix(procfs.DELETED).endswith(_PATCHED):
-        return False
+        return frozenset()
     try:
-        return _is_recognised(_File(f"/proc/{pid}/root{path}"))
+        return _recognised(_File(f"/proc/{pid}/root{path}"))
     except FileNotFoundError:  # an update has replaced it, and the patch finds its functions without their names
-        return True
+        return frozenset((_CLOCK, *sites.FUNCTIONS))
 
 
 @lru_cache(maxsize=16)
-def _is_recognised(library: _File) -> bool:
-    """Return whether all sites of a C library are known.  Its code has the same offsets in its file as in memory."""
+def _recognised(library: _File) -> frozenset[str]:
+    """Return the functions of a C library that can be patched.  Its code has the offsets of its file in memory."""
     with library.reader() as read:
         try:
             found = elf.places(read, map(str.encode, sites.FUNCTIONS))
         except ValueError:
-            return False
-        return all(
-            any(sites.of_function(name, address, read) for _, address in found.get(name.encode(), ()))
+            return frozenset()
+        known = [
+            name
             for name in sites.FUNCTIONS
-        )
+            if any(sites.of_function(name, address, read) for _, address in found.get(name.encode(), ()))
+        ]
+    return frozenset((_CLOCK, *known))  # that one is reached through a pointer, whatever its code
 
 
 @lru_cache(maxsize=1024)
