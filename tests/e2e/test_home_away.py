@@ -68,6 +68,17 @@ def test_the_jobs_of_a_dead_view_are_lost(site):
 
 
 @pytest.mark.long
+def test_a_job_can_be_killed_while_its_view_is_silent(site):
+    site.away("unheard")
+    site.signal("STOP", "omview-view", "node2")
+    try:
+        site.sh("omview kill -s KILL unheard")
+        assert site.sh("timeout 50 omview wait unheard >/dev/null 2>&1 || echo $?") == "137\n"
+    finally:
+        site.signal("CONT", "omview-view", "node2")
+
+
+@pytest.mark.long
 def test_a_task_that_its_view_has_lost_runs_again(site):
     site.task("requeued", "echo run >>$0; exec sleep 600")
     site.signal("KILL", "omview-view", "node2")
