@@ -5,12 +5,15 @@ import errno
 import os
 import signal
 import sys
+import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from multiprocessing import Pipe
 from pathlib import Path
 
 import pytest
 
+from omcore.files.service.view.order import LONG_TERM_S
 from omcore.host.linux import syscalls
 from omcore.shim import mixed_root, view_calls
 from tests.support.scenes.file_service import BASE, SERVER, main, sh, signal_server, view_for
@@ -264,6 +267,22 @@ def a_pod_does_not_begin_without_a_mount_that_it_has_made(home, a, b):
     sh("echo 0 >conf", home)
     with pytest.raises(OSError, match=f"has just replaced {home}/conf"):
         Pod(home, ["conf"], meanwhile=lambda pod: (sh("echo 1 >new; mv new conf", home), pod.lost()))
+
+
+@scene
+def the_way_to_a_mount_has_no_term_and_so_needs_no_view(home, a, b):
+    sh("mkdir -p up/own up/disk", home)
+    mount(home / "up/disk")
+    pod = Pod(home, ["up/own"])
+    over = time.monotonic() + LONG_TERM_S + 0.1
+    os.kill(view := pod.view.pid(), signal.SIGSTOP)
+    with ThreadPoolExecutor() as pool:
+        try:
+            wait_for(lambda: time.monotonic() > over)
+            for name in ("own", "disk"):
+                pool.submit(pod, os.open, home / "up" / name, os.O_PATH).result(20)
+        finally:
+            os.kill(view, signal.SIGCONT)
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -408,7 +409,8 @@ def main(names, scenes=SCENES, most_s=60):
         for node in nodes:  # as a pod has at its start; a node may still hold the listing from the last scene
             node.barrier()
         try:
-            scenes[name](home, *nodes)
+            with ThreadPoolExecutor() as pool:  # views take the first thread for a shim that is building a root
+                pool.submit(scenes[name], home, *nodes).result()
             trouble = "".join(log.read_text() for log in BASE.glob("*/log") if log.parent.name not in scenes)
         except BaseException:
             trouble = traceback.format_exc() + "".join(log.read_text()[-1500:] for log in BASE.glob("[sv]*/log"))

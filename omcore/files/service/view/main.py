@@ -259,6 +259,7 @@ class View:
             if result.done and result.error is None and (top := result.result()).is_directory and not top.mounted:
                 if any(above.volume in self._barriers.behind for above in top.above()):
                     continue
+                self._points.expect(top)
                 try:
                     (device,) = await self._order(mounter.MOUNT, point)
                 except OSError:

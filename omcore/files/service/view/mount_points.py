@@ -91,6 +91,7 @@ class MountPoints:
         self._claims: list[_Claim] = []
         self._search_at = 0.0
         self._held: dict[Way, KnownFile] = {}
+        self._expected: set[Way] = set()  # until they are held
         self._untold: dict[Way, KnownFile] = {}  # the kernel keeps them, although they are not lent
         self._unconfirmed: set[Way] = set()  # since the server has changed, and home may have rebooted
 
@@ -102,6 +103,14 @@ class MountPoints:
     def is_preparing(self, thread: int) -> bool:
         """Return whether a thread is a shim that is building a root."""
         return thread in self._marks
+
+    def expect(self, top: KnownFile) -> None:
+        """Note that the view is about to mount on a directory."""
+        self._expected.update(way for way, _ in _Claim(None, MountUse.VOLUME, top, top.last).ways())
+
+    def will_hold(self, way: Way, thread: int) -> bool:
+        """Return whether a name is looked up on the way to a new mount."""
+        return way in self._expected or self.is_preparing(thread)
 
     async def begin(self, guest: Guest, shim: int, points: tuple[bytes, ...]) -> None:
         """Hold the names of a pod from here on.  Raises ESTALE if one of these mounts has been detached already."""
@@ -189,6 +198,7 @@ class MountPoints:
         self._claims = [claim for claim in claims if claim.use is not MountUse.VOLUME or claim.node.mounted]
         self._held = {way: node for claim in self._claims for way, node in claim.ways()}
         self._unconfirmed &= self._held.keys()
+        self._expected -= self._held.keys()
         for way in self._untold.keys() - self._held.keys():
             node = self._untold.pop(way)
             node.gone = self._nodes.tell_gone(*way, node)

@@ -147,7 +147,8 @@ class NameRequests:
             if (absence := self._nodes.absence(call.mount, directory, name)) is None:
                 raise
             return absence
-        reply = self._nodes.entry(call, node, (directory, name) in node.names)
+        way = directory, name
+        reply = self._nodes.entry(call, node, way in node.names, held=self.points.will_hold(way, call.thread))
         if stat.S_ISFIFO(node.facts.mode) and not node.ours and await is_opening(self._loop, call.thread):
             # The other end of anybody else's may be on another machine, and both would wait for ever.
             await self._link.ask(node.volume, wire.ClaimPipe(node.place()), self._guests.of(call.thread))
