@@ -14,11 +14,11 @@ from tests.support.userkit import as_nobody
 may_mount = pytest.mark.skipif(not fuse.may_mount(), reason="it takes /dev/fuse")
 
 
-def troubles_of(module, names):
-    """Return what went wrong in each scene of a module; "" if nothing."""
-    words = [sys.executable, "-m", f"tests.support.scenes.{module}"]
+def troubles_of(module, names, within_s=240):
+    """Return what went wrong in these scenes of a module; "" if nothing."""
+    words = [sys.executable, "-m", f"tests.support.scenes.{module}", *names]
     if os.geteuid():
-        done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=240, check=False)
+        done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=within_s, check=False)
     else:
-        done = as_nobody(words, ROOT, 240, fuse=True)
+        done = as_nobody(words, ROOT, within_s, fuse=True)
     return dict.fromkeys(names, f"it did not end: {done.stderr}") | dict(map(json.loads, done.stdout.splitlines()))

@@ -16,7 +16,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def troubles():
-    return troubles_of("file_faults", FAULTS)
+    return troubles_of("file_faults", [name for name in FAULTS if HAS_SSHFS or "sshfs" not in name], within_s=600)
 
 
 @pytest.mark.parametrize("name", FAULTS)

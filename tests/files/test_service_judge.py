@@ -1,0 +1,23 @@
+"""Random turns of a home and two nodes on one tree; the judge is in `tests/support/scenes/file_judge.py`."""
+
+import pytest
+
+from tests.files.service_kit import may_mount, troubles_of
+from tests.support.scenes.file_disks import HAS_SSHFS
+from tests.support.scenes.file_judge import MOST_S
+
+pytestmark = [pytest.mark.io, may_mount]
+with_sshfs = pytest.mark.skipif(not HAS_SSHFS, reason="it takes sshfs and sftp-server")
+
+
+@pytest.mark.parametrize(
+    "disk",
+    [
+        "tmpfs",
+        *(pytest.param(disk, marks=pytest.mark.long) for disk in ("disk", "overlay", "ramfs")),
+        pytest.param("sshfs", marks=[pytest.mark.long, with_sshfs]),
+    ],
+)
+def test_each_step_has_the_result_of_the_model(disk):
+    (trouble,) = troubles_of("file_judge", [f"on_{disk}"], within_s=2 * MOST_S).values()
+    assert not trouble, trouble
