@@ -16,8 +16,10 @@ class Level:
     def __init__(self, engine: Engine, load: float) -> None:
         self._real = engine.node.host
         self.load = self.raw_load = load
+        self.was_asked = False
 
     def sample(self, now: float, own: list[int], guests: list[int]) -> LoadSample:
+        self.was_asked = True
         return replace(self._real.sample(now, own, guests), load=self.load, cores=1.0)
 
     def memory_wait(self) -> None:
@@ -32,8 +34,10 @@ class Level:
 
 async def told(engine: Engine, load: float) -> None:
     """Let an engine measure this, as if it had for long; what it measured of the busy machine is forgotten."""
-    engine.node.host = engine.node.jobs.jobs.host = Level(engine, load)  # type: ignore[assignment]
-    await until(lambda: engine.node.sample.load == load)
+    level = Level(engine, load)
+    engine.node.host = engine.node.jobs.jobs.host = level  # type: ignore[assignment]
+    # The real sensor may tell of the same load, with other cores.
+    await until(lambda: level.was_asked)
     engine.node.balancer._balancer.filters.export = load
     engine.node.balancer._balancer.others.samples.extend([load] * OF_LAST)
 
