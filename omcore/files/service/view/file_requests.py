@@ -244,7 +244,8 @@ class Files:
         self._nodes.listing(directory).entries = None
         self._names.retrying.discard(call.thread)
         may_exist = not (flags & os.O_TRUNC and self._link.writes_of(guest))  # see `Link.await_writes`
-        change = wire.Create(directory.place(), name, number, flags & (_PASSED | os.O_EXCL), mode, umask, may_exist)
+        passed = flags & (_PASSED | os.O_EXCL)
+        change = wire.Create(directory.place(), name, number, flags=passed, mode=mode, umask=umask, may_exist=may_exist)
         answer = await self._link.ask(directory.volume, change, guest)
         self._nodes.learn(answer.facts)
         handle = self._add(node := self._nodes.learn(answer.entries[0].facts), flags, call.thread, number)
