@@ -57,6 +57,10 @@ class Guests:
             raise ConnectionResetError(errno.ECONNRESET, "the file service on this node has ended")
         return self.by_grant[grant]
 
+    def has_pods(self) -> bool:
+        """From any thread: return whether a job is using the view."""
+        return bool(self._pods)
+
     def attach(self, guest: Guest, pid: int) -> None:
         """Count a process and its descendants as a guest's, until it ends."""
         process = os.pidfd_open(pid)

@@ -53,8 +53,9 @@ class Link:
     secured: Callable[[wire.Durable], None]
     begun: Callable[[], object]
 
-    def __init__(self, loop: Loop, door: bytes) -> None:
+    def __init__(self, loop: Loop, door: bytes, has_pods: Callable[[], bool]) -> None:
         self._loop, self._door = loop, door
+        self._has_pods = has_pods
         self.route: Admit | None = None
         self.asked: dict[int, Asked] = {}
         self.ready, self.session = False, b""
@@ -145,7 +146,8 @@ class Link:
         """In a thread, of which there is one whenever a session has no connection."""
         while True:
             if failed:
-                self._other_way = not self._other_way
+                # Home turns a view without jobs away.  A call back then would make the engine take its port for closed.
+                self._other_way = self._has_pods() and not self._other_way
                 self._retry.wait(self._pause_s)
                 self._pause_s = min(_LONGEST_PAUSE_S, self._pause_s * 2)
             self._retry.clear()

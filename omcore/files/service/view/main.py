@@ -53,7 +53,9 @@ class View:
         self._task, self._calls = task, process.listen(task.place)
         self._loop = loop = Loop()
         self._cache = cache = Cache(task.cache, task.cache_bytes)
-        link, nodes, guests = Link(loop, task.door), Nodes(loop, cache), Guests(loop)
+        guests = Guests(loop)
+        link = Link(loop, task.door, guests.has_pods)
+        nodes = Nodes(loop, cache)
         self._link, self._nodes, self._guests = link, nodes, guests
         self._mounts: list[Mount] = []
         self._points = points = MountPoints(loop, link, nodes, guests, self._mounts)
