@@ -20,7 +20,7 @@ for _ in range(2):
         os._exit(0)
 print(os.wait()[1], os.wait()[1])
 """
-RUNS = "subprocess.Popen(['sleep', 'infinity']); time.sleep(1.1)"
+RUNS = "subprocess.Popen(['sleep', 'infinity']); time.sleep(1.1)"  # a child counts from the age of a second
 MANUAL = {
     "a child": ("", RUNS, "it runs programs"),
     "asked": ("copy", "os.system(':')", ""),

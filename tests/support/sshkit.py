@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import grp
 import os
 import pwd
 import shutil
@@ -12,8 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-
-import pytest
 
 from tests.support.waiting import wait_for
 
@@ -31,21 +28,7 @@ class Sshd:
 
     def words(self, *command: str, terminal: bool = True) -> list[str]:
         """`ssh` with a command to run there."""
-        if terminal and not _gives_terminals():
-            pytest.skip("an ordinary user's sshd gives no terminal where /dev/pts is mounted without gid=tty")
         return ["ssh", "-F", str(self.config), *(["-tt"] if terminal else []), "there", *command]
-
-
-def _gives_terminals():
-    master, slave = os.openpty()
-    try:
-        os.fchown(slave, -1, grp.getgrnam("tty").gr_gid)
-    except PermissionError:
-        return False
-    finally:
-        os.close(master)
-        os.close(slave)
-    return True
 
 
 @contextmanager

@@ -52,11 +52,19 @@ def replace_shared_places(directories: dict[str, str]) -> None:
     _make_directory("/run/user", 0o755)
     if os.geteuid() != 0:  # without it, an engine's sockets would be in the home directory, which all runs share
         _make_directory(f"/run/user/{os.geteuid()}", 0o700)
+        _hide_terminal_group()
     for path, copy in kept.items():
         _make_mount_point(path, is_file=path in files)
         syscalls.attach_mounts(copy, str(path))
         os.close(copy)
     os.chdir(cwd)
+
+
+def _hide_terminal_group() -> None:
+    """Take the group tty out of /etc/group.  The user namespace lacks it, so sshd could not give a terminal to it."""
+    lines = Path("/etc/group").read_bytes().splitlines(keepends=True)
+    Path("/run/group").write_bytes(b"".join(line for line in lines if not line.startswith(b"tty:")))
+    syscalls.mount("/run/group", "/etc/group", flags=syscalls.MS_BIND)
 
 
 def _needed_below(places: list[str]) -> list[Path]:
