@@ -19,6 +19,7 @@ from omcore.capture.clocks import Clock
 from omcore.capture.compare import clock_patch
 from omcore.capture.compare.check import Original
 from omcore.capture.criu_fields import Core
+from omcore.capture.file_locks import unlisted
 from omcore.capture.kind import (
     Changed,
     Pids,
@@ -168,6 +169,7 @@ class CarriedState:
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
             SingleAction(StateKind.save, lambda tree: eventfds.refuse_semaphores(tree.living)),
             proc_reads.ProcReads(),
+            SingleAction(StateKind.save, lambda tree: unlisted.refuse(tree.living)),
             SingleAction(StateKind.save, landlock.refuse),
         ]
 

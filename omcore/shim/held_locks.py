@@ -15,8 +15,7 @@ import msgspec
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, HomeLock
-from omcore.capture.kinds.memory import record_locks
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, range_locks
 from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 
 _NO_END = (1 << 63) - 1
@@ -61,7 +60,7 @@ def _open_files(pids: list[int], inodes: set[int]) -> Iterator[HomeDescriptor]:
         if (ours := pod_processes.borrow(pid, fd)) < 0:
             continue
         try:
-            answer = fcntl.fcntl(ours, fcntl.F_OFD_GETLK, record_locks.packed(fcntl.F_WRLCK, PROBE, 1))
+            answer = fcntl.fcntl(ours, fcntl.F_OFD_GETLK, range_locks.packed(fcntl.F_WRLCK, PROBE, 1))
         finally:
             os.close(ours)
         kind, start, length = struct.unpack_from("h6xqq", answer)

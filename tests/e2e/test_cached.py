@@ -66,6 +66,34 @@ def test_the_doctor_says_which_nodes_share_the_directory(cached):
     assert f"{cached.shared}/cached" in shared
 
 
+LOCKER = """
+import fcntl, sys
+with open("lock", "w") as file:
+    getattr(fcntl, sys.argv[1])(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    print("held", flush=True)
+    sys.stdin.readline()
+    getattr(fcntl, sys.argv[1])(file, fcntl.LOCK_UN)
+    print("free", flush=True)
+    sys.stdin.readline()
+"""
+
+
+@pytest.mark.parametrize("call", ["flock", "lockf"])
+def test_a_lock_that_proc_does_not_list_keeps_its_job_here(cached, place, call):
+    locker = ("python3", "-c", LOCKER, call)
+    words = cached.words("node1", "omview", "run", "--name", "job", "--", *locker)
+    with subprocess.Popen(words, cwd=place, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as job:
+        assert job.stdout.readline() == b"held\n"
+        refusal = cached.omview("node1", "migrate", "job", "node2")
+        assert "which is locked on a disk that does not tell by whom" in " ".join(refusal.stderr.split())
+        rival = subprocess.run(cached.words("node3", *locker), cwd=place, capture_output=True, input=b"", check=False)
+        assert b"BlockingIOError" in rival.stderr
+        job.stdin.write(b"\n")
+        assert job.stdout.readline() == b"free\n"
+        cached.migrate("job", "node2")
+    assert job.returncode == 0
+
+
 def test_a_parent_sees_what_its_part_did(cached, place):
     job = start(cached, place, "python3", "-S", shutil.copy(JOBS, cached.shared), "parent")
     part = f"job/{int(job.stdout.readline().split()[1])}"

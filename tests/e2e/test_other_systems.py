@@ -1,5 +1,6 @@
 """Traits of other systems, each imitated on one host of a lab: omview names them at once, and recovers."""
 
+import contextlib
 import json
 import subprocess
 import sys
@@ -91,6 +92,22 @@ def test_an_inherited_filter_is_named_and_no_move_is_tried(site):
             status, out, _ = finish(jobs[name])
             assert status == 0
             counted(out, 1)
+
+
+def test_a_disk_that_keeps_its_locks_on_each_host_goes_through_home(site):
+    if site.mounted is None:
+        pytest.skip("no FUSE")
+    (disk := site.shared / f"nolock-{site.name}").mkdir()
+    with contextlib.ExitStack() as mounted:
+        for node in ("node1", "node2"):
+            server = subprocess.Popen(site.words(node, *IMITATE, "without_shared_locks", str(disk)), stdout=-1)
+            mounted.enter_context(server)
+            mounted.callback(server.terminate)
+            assert server.stdout.readline() == b"mounted\n"
+        job = "omview run -q --on node2 -- sh -c 'uname -n; flock -n lock true; echo $?'"
+        done = site.on("node1", "sh", "-c", f"cd {disk}; flock lock {job}; {job}")
+        assert done.stdout.split() == ["node2", "1", "node2", "0"], done.stderr
+        assert [path.name for path in disk.iterdir()] == ["lock"]
 
 
 def test_an_expired_ticket_is_named_and_the_list_continues_after_kinit(site):

@@ -1,13 +1,20 @@
 """Which mounts of two machines count as the same, and which places of a job are its home's."""
 
+import fcntl
+import json
 import os
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from omcore.capture.temp_files.lock_names import is_lock_name
-from omcore.files.places import in_use, passages, proof, survey
+from omcore.files.places import in_use, passages, proof, survey, witnesses
 from omcore.files.places.table import Work, is_proven, table_for
 from omcore.host.linux import procfs
+from omcore.moves.driver.shared_disks import _apart_from_clone
 from omcore.protocol.messages.disks import DIRECTORY, UNUSED, AskMarks, Disk, Disks, Mark
 from omcore.types import PlaceTable, replace
 
@@ -71,8 +78,11 @@ def test_without_a_witness_the_server_the_export_and_the_top_must_be_equal(there
     assert not begun(machine("a", NFS), machine("b", there), home=mark).is_shared(ANN)
 
 
-@pytest.mark.parametrize(("seen", "shared"), [(Mark(7, 50), True), (Mark(7, 51), False), (None, False)])
-def test_a_witness_decides_between_an_exporter_and_its_client(seen, shared):
+@pytest.mark.parametrize(
+    ("seen", "shared"),
+    [(Mark(7, 50, locked=True), True), (Mark(7, 50), False), (Mark(7, 51, locked=True), False), (None, False)],
+)
+def test_a_witness_and_its_locks_decide_between_two_kinds_of_mount(seen, shared):
     found = begun(machine("a"), machine("b", NFS))
     assert not found.is_shared(ANN)
     assert proof.witness_places(found, [f"{ANN}/work"]) == {"/home": ("/home", ANN, f"{ANN}/work")}
@@ -214,14 +224,53 @@ def test_a_table_without_places_is_all_of_home():
 
 
 @pytest.mark.io
-def test_a_witness_is_found_and_removed_and_no_link_leads_to_a_mark(tmp_path):
+def test_a_witness_is_found_locked_and_is_removed_and_no_link_leads_to_a_mark(tmp_path):
     (tmp_path / "link").symlink_to(tmp_path)
-    made = survey.leave_witnesses(survey.Witnesses({"/": (str(tmp_path / "missing"), str(tmp_path))}))
-    (file,) = made.paths["/"]
-    found = survey.marks(AskMarks((file, str(tmp_path / "link"), "/\0"))).found
-    assert {path: mark.inode for path, mark in found.items()} == {file: os.stat(file).st_ino}
-    survey.remove_witnesses(made)
+    places = witnesses.Places({"/": (str(tmp_path / "missing"), str(tmp_path))})
+    ours, theirs = socket.socketpair()
+    with ThreadPoolExecutor() as pool, theirs:
+        kept = pool.submit(witnesses.keep, places, theirs.fileno())
+        with ours:
+            file = json.loads(ours.recv(4096))["/"]
+            marks = survey.marks(AskMarks((file, str(tmp_path / "link"), "/\0"))).found
+            assert {path: (mark.inode, mark.locked) for path, mark in marks.items()} == {
+                file: (os.stat(file).st_ino, True)
+            }
+        kept.result()
     assert os.listdir(tmp_path) == ["link"]
+
+
+@pytest.mark.io
+@pytest.mark.parametrize("held", ["flock", "range", "both"])
+def test_a_witness_counts_only_with_both_kinds_of_lock(tmp_path, held):
+    """Between an NFS server and its client, only the locks of fcntl() meet."""
+    witness = tmp_path / ".omview-proof-1"
+    with open(witness, "w") as file, open(f"{witness}-twin", "w") as twin:
+        if held != "range":
+            fcntl.flock(file, fcntl.LOCK_EX)
+        if held != "flock":
+            fcntl.lockf(twin, fcntl.LOCK_EX)
+        assert witnesses.is_locked(str(witness)) == (held == "both")
+
+
+@pytest.mark.io
+def test_a_mark_shows_only_on_a_kernel_where_its_engine_runs():
+    code = "from omcore.files.places import kernel_mark; print(kernel_mark.own(), flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as engine:
+        ours = survey.disks((), for_root=False)
+        theirs = replace(ours, kernel_mark=int(engine.stdout.readline()))
+        assert begun(ours, _apart_from_clone(theirs, ours)).is_shared("/")
+        engine.communicate(b"\n")
+    assert not begun(ours, _apart_from_clone(theirs, ours)).is_shared("/")
+
+
+@pytest.mark.io
+@pytest.mark.parametrize(("option", "shared"), [(b"none", True), (b"flock", False), (b"all", False)])
+def test_without_a_witness_nfs_must_lock_at_its_server(monkeypatch, option, shared):
+    line = b"2 1 0:2 / /home rw - nfs server:/home rw,addr=192.0.2.1,local_lock=" + option
+    monkeypatch.setattr(procfs, "mounts", lambda: [procfs.Mount(line)])
+    disks = survey.disks((), for_root=False)
+    assert begun(disks, replace(disks, boot="other")).is_shared(ANN) == shared
 
 
 @pytest.mark.io

@@ -22,13 +22,12 @@ from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed
 from omcore.capture.file_locks.listed import FileLock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OF_CRIU, POSIX
-from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.tracing.agent import Agent, CallFailed
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, range_locks
 from omcore.host.linux.kernel import thread_starter
 from omcore.host.linux.ptrace import SeizeError
 
@@ -69,7 +68,7 @@ class _Guard:
             if self.lock.style == FLOCK:
                 fcntl.flock(self._fd, _FLOCKS[kind] | fcntl.LOCK_NB)
             else:
-                fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, record_locks.packed(kind, self.lock.start, self.lock.length))
+                fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, range_locks.packed(kind, self.lock.start, self.lock.length))
         except OSError:
             return False
         return True
@@ -240,7 +239,7 @@ def _set(agent: Agent, lock: FileLock, kind: int) -> bool:
         if lock.style == FLOCK:
             agent.call("flock", lock.fd, _FLOCKS[kind] | fcntl.LOCK_NB)
         else:
-            wanted = agent.argument(record_locks.packed(kind, lock.start, lock.length))
+            wanted = agent.argument(range_locks.packed(kind, lock.start, lock.length))
             agent.call("fcntl", lock.fd, fcntl.F_SETLK if lock.style == POSIX else fcntl.F_OFD_SETLK, wanted)
     except CallFailed as error:
         if error.errno not in _BUSY:

@@ -80,11 +80,11 @@ def witness_places(proof: Proof, directories: Iterable[str]) -> dict[str, tuple[
 def witnessed(
     proof: Proof, witnesses: Mapping[str, str], at_home: Mapping[str, Mark], on_node: Mapping[str, Mark]
 ) -> Proof:
-    """Decide the regions in which home has created these files."""
+    """Decide the regions in which home has created and locked these files."""
     regions, late = dict(proof.regions), proof.late
     for top, path in witnesses.items():
         ours, theirs = at_home.get(path, _LATE), on_node.get(path)
-        regions[top] = theirs is not None and ours != _LATE and ours.inode == theirs.inode
+        regions[top] = theirs is not None and theirs.locked and ours.inode == theirs.inode
         late |= _LATE in (ours, theirs)
     return msgspec.structs.replace(proof, regions=regions, open=proof.open - witnesses.keys(), late=late)
 

@@ -7,7 +7,6 @@ import functools
 import hashlib
 import os
 import pwd
-import secrets
 import shutil
 import stat
 import subprocess
@@ -21,7 +20,7 @@ import msgspec
 from omcore.capture.temp_files import run_lock
 from omcore.capture.temp_files.home_search import PLACES, paths_in, place_of
 from omcore.capture.temp_files.lock_names import is_lock_name
-from omcore.files.places import in_use
+from omcore.files.places import in_use, kernel_mark, witnesses
 from omcore.files.places.table import IN_MEMORY, KERNEL, LOCAL, TEMPORARY, Work
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.messages.disks import (
@@ -47,6 +46,7 @@ _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/li
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
 KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
+_LOCAL_LOCKS = {"nolock", "local_lock=all", "local_lock=flock", "local_lock=posix"}  # options of NFS
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
 
@@ -58,12 +58,6 @@ class Command(msgspec.Struct, frozen=True):
     words: tuple[str, ...] = ()
     path: str = os.defpath
     variables: tuple[str, ...] = ()  # NAME=VALUE
-
-
-class Witnesses(msgspec.Struct, frozen=True):
-    """For each mount point, the directories in which to try to create a file, or the file that was created."""
-
-    paths: dict[str, tuple[str, ...]]
 
 
 def keys(uid: int) -> tuple[str, ...]:
@@ -96,7 +90,7 @@ def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
         locks=run_lock.identity(),
     )
     numbers = [(one.id, one.device, os.fsencode(one.root)) for one in nearest]
-    return replace(found, stamp=_digest(msgspec.msgpack.encode((found, numbers))))
+    return replace(found, stamp=_digest(msgspec.msgpack.encode((found, numbers))), kernel_mark=kernel_mark.own())
 
 
 def _counts(mount: procfs.Mount) -> bool:
@@ -109,7 +103,7 @@ def _counts(mount: procfs.Mount) -> bool:
 
 def _export(mount: procfs.Mount) -> str:
     servers = [option for option in mount.super_options if option.startswith("addr=")]
-    if not servers or not mount.kind.startswith("nfs"):
+    if not servers or not mount.kind.startswith("nfs") or not _LOCAL_LOCKS.isdisjoint(mount.super_options):
         return ""
     return ascii((servers[0], mount.source.partition(":/")[2], mount.root))[: 2 * LONGEST_PATH]
 
@@ -169,7 +163,8 @@ def marks(question: AskMarks) -> Marks:
                 info = os.stat(inside)
             except PermissionError:
                 info = os.stat(path)
-            found[path] = Mark(info.st_dev, info.st_ino, info.st_ctime_ns, stat.S_ISDIR(info.st_mode))
+            locked = stat.S_ISREG(info.st_mode) and witnesses.is_locked(path)
+            found[path] = Mark(info.st_dev, info.st_ino, info.st_ctime_ns, stat.S_ISDIR(info.st_mode), locked)
         except OSError, ValueError:
             del found[path]
 
@@ -180,27 +175,6 @@ def marks(question: AskMarks) -> Marks:
     for thread in threads:
         thread.join(max(0.0, deadline - time.monotonic()))
     return Marks(found.copy())
-
-
-def leave_witnesses(where: Witnesses) -> Witnesses:
-    """Create, for each mount, an empty file whose name no cache can know and no copy has."""
-    made: dict[str, tuple[str, ...]] = {}
-    for point, directories in where.paths.items():
-        for directory in directories:
-            path = os.path.join(directory, f".omview-proof-{secrets.token_hex(16)}")
-            with contextlib.suppress(OSError):
-                if os.path.realpath(directory) == directory:
-                    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-                    made[point] = (path,)
-                    break
-    return Witnesses(made)
-
-
-def remove_witnesses(made: Witnesses) -> None:
-    """Remove the files of `leave_witnesses`."""
-    for (path,) in made.paths.values():
-        with contextlib.suppress(OSError):
-            os.unlink(path)
 
 
 def work_of(command: Command) -> Work:

@@ -19,7 +19,7 @@ from omcore.capture.kinds.memory import record_locks
 from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.files.service.control import deposit_locks
-from omcore.host.linux import proc, procfs
+from omcore.host.linux import proc, procfs, range_locks
 from omcore.preflight.needs import Needs
 from omcore.types import Check, PlaceTable
 from omcore.types.places import is_within
@@ -96,7 +96,7 @@ def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:
                 files.append(ours)
             elif (words[1], words[3]) == ("POSIX", "READ"):
                 opened.callback(os.close, ours := os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK))
-                shared = record_locks.packed(fcntl.F_RDLCK, *record_locks.range_of(*words[-2:]))
+                shared = range_locks.packed(fcntl.F_RDLCK, *record_locks.range_of(*words[-2:]))
                 fcntl.fcntl(ours, fcntl.F_OFD_SETLK, shared)
                 files.append(ours)
         deposit_locks(server, job, files)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
+import socket
 from collections import defaultdict
+from collections.abc import AsyncIterator
 
 import msgspec
 
 from omcore.common.text import clean
 from omcore.errors import RemoteProtocolError
 from omcore.files.home_mount import mount_checks
-from omcore.files.places import passages, proof, survey
+from omcore.files.places import kernel_mark, passages, proof, survey, witnesses
 from omcore.files.places.proof import Proof
 from omcore.files.places.table import TEMPORARY, Work, is_proven, table_for
 from omcore.jobs.ownership import account_for, lends_unasked, why_none_leaves
@@ -20,11 +23,13 @@ from omcore.language.task_lines import as_typed, programs_of
 from omcore.protocol.messages import AskDisks, AskMarks, Disks, DisksTold, Mark, Marks
 from omcore.runtime.handlers import Handlers
 from omcore.types import Account, Actor, Check, NodeId, PlaceTable, RunSpec, replace
+from omcore.users.run_as import UserRunner
 
 ASK_S = 10.0
 _RETRY_S = 30.0  # how long a proof holds in which a file system has not answered
 _PASSAGES_S = 10.0  # how long those of a table hold; no stamp tells of a new link or a changed mode
 _MOST_TRIED = 1000
+_LONGEST_LIST = 4 << 20  # bytes, for the paths of all witnesses
 _SYSTEM_CRIU = "criu_system"
 _OWN_FILES = "To use that node's own files instead: --files check"
 
@@ -138,7 +143,7 @@ class SharedDisks:
         before = self._disks.get(node)
         question = AskDisks(before.stamp if before else "", work.programs)
         told, ours = await asyncio.gather(self._context.ask(node, question, DisksTold, within_s), self._own_disks())
-        if (theirs := told.disks or before) is None:
+        if (theirs := _apart_from_clone(told.disks, ours) if told.disks else before) is None:
             raise RemoteProtocolError(f"{self._context.cluster.name(node)} has not described its disks.")
         self._disks[node], key = theirs, (node, _uid(account))
         async with self._turns[key]:
@@ -170,15 +175,11 @@ class SharedDisks:
     async def _witness(
         self, node: NodeId, found: Proof, directory: str, actor: Actor | None, account: Account | None
     ) -> Proof:
-        owner = self._jobs.permissions.as_user(account)
-        places = survey.Witnesses(proof.witness_places(found, (survey.home_directory(_uid(account)), directory)))
-        made = await owner.do(survey.leave_witnesses, places)
-        if not (files := {top: path for top, (path,) in made.paths.items()}):
-            return found
-        try:
+        places = witnesses.Places(proof.witness_places(found, (survey.home_directory(_uid(account)), directory)))
+        async with _keeping_witnesses(self._jobs.permissions.as_user(account), places) as files:
+            if not files:
+                return found
             return proof.witnessed(found, files, *await self._marks(node, tuple(files.values()), actor, account))
-        finally:
-            await asyncio.shield(owner.do(survey.remove_witnesses, made))
 
     async def _own_disks(self) -> Disks:
         for_root = os.geteuid() == 0 and not self._jobs.permissions.system
@@ -197,6 +198,28 @@ class SharedDisks:
             return await asyncio.to_thread(survey.marks, AskMarks(tuple(points.intersection(question.paths))))
         account = account_for(self._jobs, sender, question.actor) if self._jobs.permissions.system else None
         return await self._jobs.permissions.as_user(account).do(survey.marks, question)
+
+
+def _apart_from_clone(theirs: Disks, ours: Disks) -> Disks:
+    """Return a node's disks with a boot ID that equals home's only if they have one kernel."""
+    if theirs.boot != ours.boot or kernel_mark.is_here(theirs.kernel_mark):
+        return theirs
+    return replace(theirs, boot=f"clone of {ours.boot}")
+
+
+@contextlib.asynccontextmanager
+async def _keeping_witnesses(owner: UserRunner, places: witnesses.Places) -> AsyncIterator[dict[str, str]]:
+    """Have the owner create and lock witnesses, and yield their paths by region."""
+    our_end, their_end = socket.socketpair()
+    with their_end:
+        reader, writer = await asyncio.open_unix_connection(sock=our_end, limit=_LONGEST_LIST)
+        keeping = asyncio.create_task(owner.do(witnesses.keep, places, their_end.detach()))
+    try:
+        line = await reader.readline()
+        yield msgspec.json.decode(line, type=dict[str, str]) if line else {}
+    finally:
+        writer.close()
+        await asyncio.shield(keeping)  # raises why there was no line
 
 
 def _uid(account: Account | None) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from omcore.capture.file_locks import unlisted
 from omcore.errors import IN_A_MOMENT
 from omcore.preflight.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene, state
 from omcore.preflight.table.row import (
@@ -290,6 +291,13 @@ ROWS = (
         "{owner} has mapped {thing} under a write lease, and mapping it again would break that",
         "It can move when it has given up the lease.",
         refusal("mapped_lease"),
+    ),
+    refused(
+        "unlisted_lock",
+        "an open file that somebody has locked, on a FUSE disk that locks across machines; it shows only in the freeze",
+        unlisted.TEXT,
+        unlisted.HINT,
+        io("cached", "a_lock_that_proc_does_not_list_keeps_its_job_here", "e2e"),
     ),
     refused(
         "mapped_lock",

@@ -16,7 +16,7 @@ _Paths = Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_PLACES)]
 
 
 class Disk(msgspec.Struct, frozen=True):
-    """A mount.  `export` has the server's address and path, if it is NFS."""
+    """A mount.  `export` has the server's address and path, if it is NFS with locks at the server."""
 
     point: PlacePath
     kind: str
@@ -25,7 +25,7 @@ class Disk(msgspec.Struct, frozen=True):
 
 
 class Disks(msgspec.Struct, frozen=True):
-    """What decides the places of a job on one machine.  `stamp` changes with all the rest, and with any new mount."""
+    """What decides the places of a job on one machine.  `stamp` changes with its disks, and with any new mount."""
 
     boot: str
     architecture: str
@@ -35,6 +35,7 @@ class Disks(msgspec.Struct, frozen=True):
     own_paths: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_OWN)] = ()
     stamp: str = ""
     locks: Annotated[tuple[int, ...], msgspec.Meta(max_length=2)] = ()  # device and inode of /run/lock, if it exists
+    kernel_mark: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] = 0  # see `omcore/files/places/kernel_mark.py`
 
 
 class AskDisks(msgspec.Struct, frozen=True):
@@ -60,6 +61,7 @@ class Mark(msgspec.Struct, frozen=True):
     inode: int = 0
     changed_ns: int = 0
     directory: bool = True
+    locked: bool = False  # it is a witness, and home's locks on it exclude this machine
 
 
 class AskMarks(msgspec.Struct, frozen=True):

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 from omcore.common import remedies
 from omcore.errors import LabError
 from omcore.host.linux import syscalls
+from omcore.setup.lab.shared_locks import SharedLocks
 
 KIND = "nfs-lab"
 PROCESS_NAME = "omview-cache"
@@ -149,6 +152,29 @@ class CachedView:
         return {name: getattr(found, name) for name in dir(found) if name.startswith("f_")}
 
 
+class LockingView(CachedView):
+    """A `CachedView` whose locks exclude all hosts.  Without these operations, each host's kernel keeps its own."""
+
+    def __init__(self, directory: str, caller: Callable[[], object], locks: SharedLocks) -> None:
+        super().__init__(directory, caller)
+        self._locks = locks
+
+    def flock(self, path: str, fd: int, operation: int) -> None:
+        self._locks.flock(fd, operation)
+
+    def lock(self, fd: int, owner: int, command: int, record: Any) -> None:
+        """Carry out fcntl().  `record` is its `struct flock`."""
+        wanted = record.l_type, record.l_start, record.l_len
+        if command == fcntl.F_GETLK:
+            record.l_type, record.l_start, record.l_len = self._locks.in_the_way(fd, owner, wanted)
+        else:
+            self._locks.take(fd, owner, wanted, waits=command == fcntl.F_SETLKW)
+
+    def release(self, path: str, fd: int) -> None:
+        self._locks.closed(fd)
+        super().release(path, fd)
+
+
 def _version(found: os.stat_result) -> tuple[int, int, int]:
     return found.st_ino, found.st_ctime_ns, found.st_size
 
@@ -173,11 +199,16 @@ def mount(directory: str) -> None:
 def _serve(directory: str) -> None:
     import mfusepy  # raises OSError without libfuse
 
+    class WithLockOwners(mfusepy.FUSE):  # type: ignore[misc]  # the library has no types
+        def lock(self, path: bytes, file: Any, command: int, record: Any) -> None:
+            self.operations.lock(file.contents.fh, file.contents.lock_owner, command, record.contents)
+
+    locks = SharedLocks(mfusepy._libfuse.fuse_interrupted)
     syscalls.set_name(PROCESS_NAME.encode())
     os.umask(0)
     with contextlib.suppress(RuntimeError):  # libfuse has said why
-        mfusepy.FUSE(
-            CachedView(directory, mfusepy.fuse_get_context),
+        WithLockOwners(
+            LockingView(directory, mfusepy.fuse_get_context, locks),
             directory,
             foreground=True,
             fsname="lab",

@@ -12,7 +12,7 @@ from omcore.capture.kinds.descriptors.home_locks import HomeLock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import CallFailed
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, range_locks
 
 _COMMANDS = {"POSIX": fcntl.F_SETLK, "OFDLCK": fcntl.F_OFD_SETLK}
 
@@ -36,7 +36,7 @@ class _Lock:
                 agent.call("flock", self.fd, (how if held else fcntl.LOCK_UN) | fcntl.LOCK_NB)
             else:
                 how = fcntl.F_WRLCK if self._exclusive else fcntl.F_RDLCK
-                lock = record_locks.packed(how if held else fcntl.F_UNLCK, *self._range)
+                lock = range_locks.packed(how if held else fcntl.F_UNLCK, *self._range)
                 agent.call("fcntl", self.fd, _COMMANDS[self._kind], agent.argument(lock))
 
 

@@ -31,6 +31,16 @@ def filtered(*command):
     os.execvp(command[0], command)
 
 
+def without_shared_locks(directory):
+    """Cover `directory` as NFS with `nolock` would."""
+    import mfusepy
+
+    os.umask(0)
+    with contextlib.suppress(RuntimeError):  # when it is ended by a signal
+        view = CachedView(directory, mfusepy.fuse_get_context)
+        mfusepy.FUSE(view, directory, foreground=True, subtype=KIND, use_ino=True)
+
+
 def kerberos_home(directory, expired):
     """Cover `directory` with a share that refuses every call while the file `expired` exists."""
     import mfusepy

@@ -11,10 +11,10 @@ import os
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import LockEntry
-from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.stored import Row
 from omcore.capture.tracing.agent import CallFailed
+from omcore.host.linux import range_locks
 from omcore.host.linux.ptrace import SeizeError
 
 IMAGE, OF_CRIU = "home-locks.img", LockEntry.IMAGE
@@ -70,7 +70,7 @@ def give(images: int, pids: list[int]) -> None:
                         how = fcntl.LOCK_EX if lock.kind == fcntl.F_WRLCK else fcntl.LOCK_SH
                         agent.call("flock", lock.fd, how | fcntl.LOCK_NB)
                     else:
-                        wanted = agent.argument(record_locks.packed(lock.kind, lock.start, lock.length))
+                        wanted = agent.argument(range_locks.packed(lock.kind, lock.start, lock.length))
                         agent.call(
                             "fcntl", lock.fd, fcntl.F_SETLK if lock.style == POSIX else fcntl.F_OFD_SETLK, wanted
                         )

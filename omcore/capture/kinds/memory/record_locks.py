@@ -10,27 +10,20 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import struct
 import time
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import LockEntry
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import Agent, CallFailed
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, range_locks
 
-_FLOCK = struct.Struct("HHQQI4x")
 _WAIT_S, _PAUSE_S = 5.0, 0.01  # for another process that has taken the lock in between
 
 
 def range_of(first: str, last: str) -> tuple[int, int]:
     """Return the start and length of a lock, from the last two words of its line in /proc."""
     return int(first), 0 if last == "EOF" else int(last) - int(first) + 1
-
-
-def packed(kind: int, start: int, length: int) -> bytes:
-    """Return a `struct flock`."""
-    return _FLOCK.pack(kind, os.SEEK_SET, start, length, 0)
 
 
 def add_missing(images: int, pids: list[int]) -> None:
@@ -66,7 +59,7 @@ def take_again(images: int, pids: list[int]) -> None:
     for pid, locks in lost.items():
         with AgentSession(pid) as agent:
             for lock in locks:
-                _take(agent, lock.fd, packed(lock.kind & 3, lock.start, lock.length), until)
+                _take(agent, lock.fd, range_locks.packed(lock.kind & 3, lock.start, lock.length), until)
 
 
 def _take(agent: Agent, fd: int, lock: bytes, until: float) -> None:

@@ -11,7 +11,6 @@ import contextlib
 import errno
 import fcntl
 import os
-import struct
 import threading
 from collections.abc import Callable
 
@@ -20,16 +19,21 @@ from omcore.files.service.server.hidden import Identity
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Handle
 from omcore.files.service.wire import NO_END, Key, Lock, failure
-from omcore.host.linux import file_calls, proc
+from omcore.host.linux import file_calls, proc, range_locks
 
-_TEST, _SET = 36, 37  # F_OFD_GETLK and F_OFD_SETLK
-_FLOCK = struct.Struct("hhqqi4x")
 _OPERATIONS: dict[int, int] = {fcntl.F_RDLCK: fcntl.LOCK_SH, fcntl.F_WRLCK: fcntl.LOCK_EX, fcntl.F_UNLCK: fcntl.LOCK_UN}
 
 
-def _apply(fd: int, kind: int, start: int, end: int, command: int = _SET) -> tuple[int, int, int]:
-    wanted = _FLOCK.pack(kind, os.SEEK_SET, start, 0 if end == NO_END else end - start + 1, 0)
-    kind, _, start, length, _ = _FLOCK.unpack(fcntl.fcntl(fd, command, wanted))
+def _with_length(kind: int, start: int, end: int) -> range_locks.RangeLock:
+    return kind, start, 0 if end == NO_END else end - start + 1
+
+
+def _apply(fd: int, kind: int, start: int, end: int) -> None:
+    range_locks.take(fd, _with_length(kind, start, end))
+
+
+def _in_the_way(fd: int, call: Lock) -> Range:
+    kind, start, length = range_locks.in_the_way(fd, _with_length(call.kind, call.start, call.end))
     return kind, start, start + length - 1 if length else NO_END
 
 
@@ -130,7 +134,7 @@ class Locks:
         source = locked.stand_in if locked.guard else file.fd
         holder = locked.holders.get((False, call.owner))
         if call.test:
-            return _apply(holder.fd if holder else source, call.kind, call.start, call.end, _TEST)
+            return _in_the_way(holder.fd if holder else source, call)
         if holder is None:
             holder = locked.holders[False, call.owner] = LockDescriptor(_reopen(source), grant)
         holder.handles.add(call.handle)
