@@ -92,10 +92,12 @@ def pytest_runtest_protocol(item):
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run the labs first, or they would be the tail.  Tests that share engines need one loop and one worker."""
     for item in items:
-        if item.get_closest_marker("shares_engines") and pytest_asyncio.is_async_test(item):
+        if not item.get_closest_marker("shares_engines"):
+            continue
+        if pytest_asyncio.is_async_test(item):
             item.add_marker(pytest.mark.asyncio(loop_scope="module"), append=False)
-            if not item.get_closest_marker("xdist_group"):
-                item.add_marker(pytest.mark.xdist_group(item.path.stem))
+        if not item.get_closest_marker("xdist_group"):
+            item.add_marker(pytest.mark.xdist_group(item.path.stem))
     if seed := config.option.shuffle:
         items.sort(key=lambda item: _shuffled_place(seed, item))
     else:
