@@ -4,6 +4,7 @@ import pytest
 
 from omcore.capture.kinds.time.cpu import earlier_times, sites
 from omcore.capture.kinds.time.cpu.earlier_times import CHILD, OWN, REAPED, THREAD, Times, key
+from omcore.common.paths import find_paths
 from omcore.migrations import relay
 
 READS_USAGE = bytes.fromhex("b862000000 0f05 483d00f0ffff 7701 c3")
@@ -70,3 +71,23 @@ def test_only_whole_known_instructions_are_sites(code, places):
     found = sites.of_function("getrusage", 0, lambda at, size: code[at : at + size])
     assert [(site.address, site.size) for site in found] == places
     assert bool(sites.functions_in(code, 0)) == bool(places)
+
+
+@pytest.mark.criu
+def test_the_chain_of_wait4_is_known_also_behind_endbr64():
+    """The library that comes with CRIU is Debian's, and a build with -fcf-protection begins each function so."""
+    library = next(find_paths().criu.glob("root/usr/lib/x86_64-linux-gnu/libc.so.6"), None)
+    if library is None:
+        pytest.skip("it takes omview's own CRIU for x86-64")
+    code = bytearray(library.read_bytes())
+
+    def sites_at(address):
+        return sites.of_function("wait4", address, lambda at, size: bytes(code[at : at + size]))
+
+    (entry,) = (
+        address for name, address in sites.functions_in(bytes(code), 0) if name == "wait4" and sites_at(address)
+    )
+    (site,) = sites_at(entry)
+    code[entry - 4 : entry] = bytes.fromhex("f30f1efa")
+    assert sites_at(entry - 4) == [site]
+    assert site.island + 5 <= entry - 4

@@ -21,7 +21,7 @@ _WAIT4_BYTES, _ALIGNED = 128, 16
 
 # From glibc 2.41 on, wait4() calls a chain of three functions.  These are the ways from their system calls back to it,
 # none of which changes %r10, the address of the struct rusage.  ".." is a byte of an address.
-_PADDING = "e9........ 662e0f1f840000000000 0f1f4000"  # behind the jump that ends wait3()
+_PADDING = "e9........ 662e0f1f840000000000"  # behind the jump that ends wait3(); then a longer padding, or endbr64
 _OUTER = "4883ec10 4863d2 4863ff 4531c9 6a3d 4531c0 e8........ 4883c418 c3"
 _MIDDLE = "4883ec10 ff742418 e8........ 5a 59 483d00f0ffff 7709 4883c408 c3"
 _INNER = (
@@ -61,9 +61,9 @@ def of_function(name: str, address: int, read: Read) -> list[Site]:
             Site(start, _LOAD_BYTES, X86_64[name], back),
             Site(back - _CHECK_BYTES, _CHECK_BYTES, X86_64[name], back),
         ]
-    if _is_chain(address, read):
-        end = address + _OUTER_END
-        return [Site(end, 4, 0, end + 4, island=address - _PADDING_BYTES)]
+    if _is_chain(outer := address + first, read):
+        end = outer + _OUTER_END
+        return [Site(end, 4, 0, end + 4, island=outer - _PADDING_BYTES)]
     ends = (address + at + len(call) for at in every(code, call) if code[at - 1] != 0x41)  # that would load %r8d
     return [Site(end - _CHECK_BYTES, _CHECK_BYTES, 0, end) for end in ends]
 
