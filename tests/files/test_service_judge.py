@@ -3,8 +3,8 @@
 import pytest
 
 from tests.files.service_kit import may_mount, troubles_of
-from tests.support.scenes.file_disks import HAS_SSHFS
-from tests.support.scenes.file_judge import MOST_S
+from tests.support.scenes.file_disks import HAS_LIBFUSE, HAS_SSHFS
+from tests.support.scenes.file_turns import MOST_S
 
 pytestmark = [pytest.mark.io, may_mount]
 with_sshfs = pytest.mark.skipif(not HAS_SSHFS, reason="it takes sshfs and sftp-server")
@@ -14,6 +14,8 @@ with_sshfs = pytest.mark.skipif(not HAS_SSHFS, reason="it takes sshfs and sftp-s
     "disk",
     [
         "tmpfs",
+        "full_disk",
+        pytest.param("cached", marks=[pytest.mark.long, pytest.mark.skipif(not HAS_LIBFUSE, reason="it takes fuse3")]),
         *(pytest.param(disk, marks=pytest.mark.long) for disk in ("disk", "overlay", "ramfs")),
         pytest.param("sshfs", marks=[pytest.mark.long, with_sshfs]),
     ],

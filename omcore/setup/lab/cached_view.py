@@ -196,7 +196,8 @@ def mount(directory: str) -> None:
             raise LabError(f"{directory} cannot be cached: {said.decode(errors='replace').strip()}", hint)
 
 
-def _serve(directory: str) -> None:
+def serve(directory: str, place: str) -> None:
+    """Serve the view of a directory until it is unmounted.  `place` is libfuse's mount point."""
     import mfusepy  # raises OSError without libfuse
 
     class WithLockOwners(mfusepy.FUSE):  # type: ignore[misc]  # the library has no types
@@ -209,7 +210,7 @@ def _serve(directory: str) -> None:
     with contextlib.suppress(RuntimeError):  # libfuse has said why
         WithLockOwners(
             LockingView(directory, mfusepy.fuse_get_context, locks),
-            directory,
+            place,
             foreground=True,
             fsname="lab",
             subtype=KIND,
@@ -223,6 +224,6 @@ def _serve(directory: str) -> None:
 
 if __name__ == "__main__":
     try:
-        _serve(sys.argv[1])
+        serve(sys.argv[1], sys.argv[1])
     except OSError as error:
         sys.exit(str(error))

@@ -4,6 +4,8 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
+from ctypes.util import find_library
 from pathlib import Path
 
 from omcore.forwarding import fuse
@@ -11,6 +13,8 @@ from omcore.host.linux import syscalls
 
 _SFTP_SERVERS = "/usr/lib/openssh:/usr/libexec/openssh:/usr/lib/ssh"
 SFTP_SERVER = shutil.which("sftp-server", path=_SFTP_SERVERS)
+_SERVE_CACHED = "import sys; from omcore.setup.lab.cached_view import serve; serve(*sys.argv[1:])"
+HAS_LIBFUSE = bool(find_library("fuse3"))
 HAS_SSHFS = bool(SFTP_SERVER and shutil.which("sshfs"))
 
 
@@ -32,6 +36,16 @@ def overlay(place):
     """What `place` has so far becomes the image."""
     options = f"lowerdir={place},upperdir={beside(place, 'upper')},workdir={beside(place, 'work')},userxattr"
     syscalls.mount("disk", str(place), "overlay", 0, options)
+
+
+def cached(place):
+    """The disk of `lab up --cached`.  Its server would lose the right to mount in an exec."""
+    device = fuse.mount("lab", view := str(beside(place, "view")))
+    words = [sys.executable, "-c", _SERVE_CACHED, str(place), f"/dev/fd/{device}"]
+    with open(device, "rb", 0):
+        subprocess.Popen(words, stdout=subprocess.PIPE, pass_fds=[device]).stdout.readline()
+    syscalls.mount(view, str(place), flags=syscalls.MS_BIND)
+    place.stat()  # until then its top belongs to root
 
 
 def sshfs(place):
