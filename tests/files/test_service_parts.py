@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -12,7 +13,9 @@ from omcore.files.service.server.hidden import Hidden
 from omcore.files.service.server.operations import changed_runs
 from omcore.files.service.view.cache import PASSING, Cache
 from omcore.files.service.view.loop import Future, spawn
+from omcore.files.service.view.made_up_errors import MadeUpErrors
 from omcore.files.service.view.twin import PAGE, Twin
+from omcore.forwarding import fuse
 from omcore.host.linux import file_calls
 
 
@@ -129,3 +132,9 @@ def test_hidden_names_stay_hidden_while_a_directory_on_the_way_is_closed(tmp_pat
     for fd in hidden.inodes.values():
         os.close(fd)
     assert name in hidden.names & hidden.ways
+
+
+@pytest.mark.parametrize("number", [errno.ENOSYS, 512, 524, None])
+def test_an_error_that_the_kernel_would_reject_or_remember_becomes_eio(number):
+    call = SimpleNamespace(thread=1, request=SimpleNamespace(operation=fuse.OPEN))
+    assert MadeUpErrors(None, None, None).failed(call, number) == errno.EIO

@@ -18,6 +18,8 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
+from omcore.files.service.server.watch_budget import WatchBudget
+
 SECRET = b"a hidden content"
 HIDDEN = ("/top/keys", "/top/netrc", "/top/later")
 NAMES = b"top keys key netrc later link file dir new . .. keys/key ../top user.a \0".split() + [b"x" * 300]
@@ -102,7 +104,9 @@ def fuzz(seconds: int) -> None:
     for path in ("/top/keys/key", HIDDEN[1]):
         Path(path).write_bytes(SECRET)
     files = tree.LaneHandles(hidden.Hidden(HIDDEN), hidden.MountTable(), 60.0)
-    lent, peer, before = loans.Loans(files, threading.Semaphore(8)), Peer(b"", b""), hidden_state()
+    budget = WatchBudget()
+    budget.watches = threading.Semaphore(8)
+    lent, peer, before = loans.Loans(files, budget), Peer(b"", b""), hidden_state()
     server, top = (
         operations.Operations(files, lent, locks.Locks(locks.Escrow())),
         wire.Place(files.root().key, None, ()),

@@ -20,6 +20,9 @@ MOST_BORROWED = 1400
 """So many names fit into one message even if all are symbolic links of the greatest length."""
 SMALL, MOST_FETCHED = 256 << 10, 4 << 20
 NO_END = (1 << 63) - 1
+LOCK_WAIT_S = 0.05
+MOST_COPIED = 16 << 20
+"""So many bytes of a `Copy` keep a lane only for a moment."""
 FENCED = errno.EKEYREVOKED
 GONE, ATTRIBUTES, CONTENT = range(3)
 NOT_LENT = -1
@@ -53,6 +56,7 @@ class Facts(Attributes, frozen=True, array_like=True):
     watched: bool = False  # else changes may be found only by their stamps
     lasting: bool = True  # its stamp will also show a change that is made while no server runs
     fails_at_close: bool = False  # its disk may report the error of a write only then
+    birth: int = 0  # 0 if its disk keeps none
 
     @property
     def stamp(self) -> Stamp:
@@ -208,7 +212,7 @@ class Close(Call, frozen=True):
 
 
 class Lock(Call, frozen=True):
-    """Takes, releases or tests a lock without waiting.  `owner` is None for flock().
+    """Takes, releases or tests a lock.  `owner` is None for flock().
 
     With `alone`, no other machine may have any lock on the file while this node uses it.
     """
@@ -220,6 +224,7 @@ class Lock(Call, frozen=True):
     end: Number
     test: bool = False
     alone: bool = False
+    waits: bool = False  # for about `LOCK_WAIT_S`, if it is busy; later requests may be answered first
 
 
 class Unlock(Call, frozen=True):
@@ -329,6 +334,16 @@ class Allocate(Change, frozen=True):
     size: Number
 
 
+class Copy(Change, frozen=True):
+    """Calls copy_file_range() between two open files of one volume.  `handle` is the target."""
+
+    handle: Number
+    offset: Number
+    source: Number
+    source_offset: Number
+    size: Annotated[int, Meta(ge=0, le=MOST_COPIED)]
+
+
 class Request(Message, frozen=True):
     """A call to the lane of a volume."""
 
@@ -338,7 +353,7 @@ class Request(Message, frozen=True):
     call: (
         Hello | Barrier | List | Scan | Look | Fetch | Stat | Return | Space | GetAttribute | Open | Read | Seek | Sync
         | Close | Lock | Unlock | OfferLocks | SettleLocks | Secure | Create | Make | Link | Remove | Rename
-        | Set | SetAttribute | Write | Allocate | ClaimPipe
+        | Set | SetAttribute | Write | Allocate | ClaimPipe | Copy
     )  # fmt: skip
 
 

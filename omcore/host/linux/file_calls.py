@@ -99,6 +99,12 @@ def allocate(fd: int, mode: int, start: int, size: int) -> None:
     checked(libc.fallocate(fd, mode, ctypes.c_long(start), ctypes.c_long(size)))
 
 
+def copy_range(source: int, source_offset: int, target: int, offset: int, size: int) -> int:
+    """Call copy_file_range(2), and return how many bytes it has copied."""
+    start, target_start = ctypes.byref(ctypes.c_int64(source_offset)), ctypes.byref(ctypes.c_int64(offset))
+    return checked(libc.copy_file_range(source, start, target, target_start, ctypes.c_size_t(size), 0))
+
+
 def unwatch(inotify: int, watch: int) -> None:
     """Remove an inotify watch, unless it has ended with its file."""
     libc.inotify_rm_watch(inotify, watch)

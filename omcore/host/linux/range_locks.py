@@ -19,9 +19,9 @@ def packed(kind: int, start: int, length: int) -> bytes:
     return _FLOCK.pack(kind, os.SEEK_SET, start, length, 0)
 
 
-def take(fd: int, lock: RangeLock, waits: bool = False) -> None:
-    """Take or release a lock.  Unless it `waits`, a busy one raises BlockingIOError."""
-    fcntl.fcntl(fd, fcntl.F_OFD_SETLKW if waits else fcntl.F_OFD_SETLK, packed(*lock))
+def take(fd: int, lock: RangeLock) -> None:
+    """Take or release a lock.  A busy one raises BlockingIOError."""
+    fcntl.fcntl(fd, fcntl.F_OFD_SETLK, packed(*lock))
 
 
 def in_the_way(fd: int, lock: RangeLock) -> RangeLock:

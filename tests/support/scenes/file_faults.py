@@ -19,11 +19,12 @@ from pathlib import Path
 
 import pytest
 
+from omcore.files.service import wire
 from omcore.files.service.view.order import LONG_TERM_S
-from omcore.host.linux import syscalls
+from omcore.host.linux import file_calls, syscalls
 from omcore.host.linux.call_numbers import NATIVE
 from tests.support.scenes import file_disks
-from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, signal_server
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, real_disk, server_pid, sh, signal_server
 from tests.support.scenes.file_traps import error_of, read_after_barrier, server_stopped
 from tests.support.waiting import wait_for
 
@@ -408,6 +409,94 @@ def the_holder_of_a_lock_on_the_same_node_is_named(home, a, b):
         found = lock.unpack(fcntl.fcntl(file, fcntl.F_GETLK, lock.pack(fcntl.F_RDLCK, 0, 0, 0, 0)))
     holder.communicate("\n")
     assert (found[0], found[4]) == (fcntl.F_WRLCK, holder.pid)
+
+
+ALWAYS_LOCKING = """
+import fcntl, time
+with open("f", "w") as file:
+    print(flush=True)
+    while True:
+        fcntl.{0}(file, fcntl.LOCK_EX), time.sleep(0.01), fcntl.{0}(file, fcntl.LOCK_UN), time.sleep(0.001)
+"""
+
+
+@scene
+def a_job_gets_its_turns_at_a_lock_for_which_homes_programs_always_wait(home, a, b):
+    """With tries alone, it would find the lock free about once in a thousand."""
+    for take in (fcntl.flock, fcntl.lockf):
+        with contextlib.ExitStack() as running:
+            for _ in range(3):
+                running.callback(running.enter_context(python(ALWAYS_LOCKING.format(take.__name__), home)).kill)
+            file, before = running.enter_context(a(home / "f").open("w")), a.view.counts().requests
+            for _ in range(20):
+                take(file, fcntl.LOCK_EX), take(file, fcntl.LOCK_UN)
+            assert a.view.counts().requests - before < 200
+
+
+@scene
+def a_waiter_that_is_killed_leaves_no_lock_on_a_file_that_its_parent_has_open(home, a, b):
+    with (home / "f").open("w") as at_home, a(home / "f").open("w") as shared:
+        fcntl.lockf(at_home, fcntl.LOCK_EX)
+        words = [sys.executable, "-ISc", "import fcntl; fcntl.lockf(1, fcntl.LOCK_EX)"]
+        with subprocess.Popen(words, stdout=shared) as job:
+            wait_for(lambda: "->" in Path("/proc/locks").read_text())
+            with server_stopped():
+                before = a.view.counts().requests
+                job.kill()
+                wait_for(lambda: a.view.counts().requests > before)
+                fcntl.lockf(at_home, fcntl.LOCK_UN)
+        a.barrier()
+        fcntl.lockf(at_home, fcntl.LOCK_EX)
+
+
+@scene
+def a_copy_is_made_at_home(home, a, b):
+    data = os.urandom(wire.MOST_COPIED + 5000)
+    (home / "from").write_bytes(data)
+    (home / "to").write_bytes(b"old" * 9)
+    with a(home / "from").open("rb", 0) as source, a(home / "to").open("r+b", 0) as target:
+        assert (target.read(), b(home / "to").read_bytes()) == (b"old" * 9,) * 2
+        before = a.view.counts().fetched_bytes
+        assert file_calls.copy_range(source.fileno(), 1, target.fileno(), 3, 1 << 30) == len(data) - 1
+        assert a.view.counts().fetched_bytes - before <= wire.BLOCK
+        assert os.pread(target.fileno(), 9, 0) == b"old" + data[1:7]
+        assert os.fstat(target.fileno()).st_size == len(data) + 2
+    b.barrier()
+    assert (home / "to").read_bytes() == b(home / "to").read_bytes() == b"old" + data[1:]
+
+
+@scene
+def a_copy_onto_a_full_disk_gets_its_error_and_the_job_continues(home, a, b):
+    fill_disk(home)
+    node = Node("copying")
+    with node(home / "old").open() as source, node(home / "new").open("w") as target:
+        assert error_of(file_calls.copy_range, source.fileno(), 0, target.fileno(), 0, 9) == errno.ENOSPC
+    assert not node.barrier().lost
+
+
+@scene
+def a_file_has_its_time_of_birth(home, a, b):
+    with real_disk(home):
+        (home / "f").write_text("content")
+        os.utime(home / "f", ns=(1_000_000_001, 2_000_000_002))
+        right, got = (file_calls.status(-100, bytes(path)) for path in (home / "f", Node("born")(home / "f")))
+    has_statx = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 6)
+    assert (got.attributes(), got.identity[1]) == (right.attributes(), right.identity[1])
+    assert got.birth == right.birth * has_statx
+
+
+@scene
+def the_blocks_of_a_large_library_are_fetched_once(home, a, b):
+    def read_with_new_view(name):
+        node = Node(name, cache_bytes=32 << 20, cache="large")
+        with node(home / "liblarge.so").open("rb", 0) as file:
+            return [os.pread(file.fileno(), 9, at << 20) for at in (0, 3, 6)], node.view.counts().fetched_bytes
+
+    with real_disk(home):
+        (home / "liblarge.so").write_bytes(os.urandom(12 << 20))
+        age()
+        first, _ = read_with_new_view("first-import")
+        assert read_with_new_view("second-import") == (first, 0)
 
 
 SUBMITTING = """

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 from omcore.files.service import wire
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import tree
 from omcore.shim import view_calls
 from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, view_for
@@ -32,6 +32,26 @@ def eight_nodes_that_start_a_hundred_tasks_fetch_each_file_once(home, a, b):
     assert {task.communicate()[0] for task in tasks} == {sh(work, home)}
     size = sum(path.stat().st_size for path in home.iterdir())
     assert [node.view.counts().fetched_bytes for node in nodes] == [size] * 8
+
+
+@scene
+def many_mounts_leave_the_user_inotify_and_the_one_in_use_is_watched(home, a, b):
+    for number in range(130):
+        (home / str(number)).mkdir()
+        syscalls.mount("disk", f"{home}/{number}", "tmpfs")
+    (home / "99/f").write_text("old")
+    age()
+    node = Node("mounting")
+    assert node(home / "99/f").read_text() == "old"
+    before = node.view.counts().requests
+    assert (node(home / "99/f").read_text(), node.view.counts().requests) == ("old", before)
+    (home / "98/new").touch()
+    node.barrier()
+    assert node(home / "98").stat().st_mtime_ns == (home / "98").stat().st_mtime_ns
+    for fd in [syscalls.inotify() for _ in range(64)]:
+        os.close(fd)
+    for number in range(130):
+        syscalls.unmount(f"{home}/{number}")
 
 
 @scene

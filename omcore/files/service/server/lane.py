@@ -12,6 +12,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -20,14 +21,17 @@ from omcore.files.service.process import in_thread
 from omcore.files.service.server import descriptors
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.loans import Loans
-from omcore.files.service.server.locks import Escrow, Locks
+from omcore.files.service.server.lock_waits import LockWaits
+from omcore.files.service.server.locks import Escrow, Locks, await_lock
 from omcore.files.service.server.mappers import Mappers
 from omcore.files.service.server.operations import Operations
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import LaneHandles
+from omcore.files.service.server.watch_budget import WatchBudget
 from omcore.host.linux import file_calls, syscalls
 
 _SYNC_S, _COMPARE_S, _HANGS_S = 5.0, 1.0, 2.0
+_OF_AN_IDLE_MOUNT = wire.Stat | wire.Space | wire.Secure  # each view asks that of every mount
 _IDLE_PATIENCE = 10.0  # with an old search for mappings, while no barrier asks
 
 
@@ -44,21 +48,23 @@ def _keeps_descriptor(call: wire.Call) -> bool:
     return isinstance(call, wire.Open | wire.Create) or (isinstance(call, wire.Scan) and not call.continues)
 
 
+class CommonParts(msgspec.Struct, frozen=True):
+    """What all lanes of a server share."""
+
+    grants: Grants
+    escrow: Escrow
+    watches: WatchBudget
+    mappers: Mappers
+    lock_waits: LockWaits
+
+
 class Lane:
     """One volume's requests, loans and locks.  Other threads only `post` work to it."""
 
-    def __init__(
-        self,
-        volume: int,
-        tree: LaneHandles,
-        grants: Grants,
-        escrow: Escrow,
-        watches: threading.Semaphore,
-        mappers: Mappers,
-    ) -> None:
-        self._volume, self._tree, self._grants = volume, tree, grants
-        self.loans, self._mappers = Loans(tree, watches), mappers
-        self._locks = Locks(escrow)
+    def __init__(self, volume: int, tree: LaneHandles, common: CommonParts) -> None:
+        self._volume, self._tree, self._grants = volume, tree, common.grants
+        self.loans, self._mappers = Loans(tree, common.watches), common.mappers
+        self._locks, self._lock_waits = Locks(common.escrow), common.lock_waits
         self._operations = Operations(tree, self.loans, self._locks)
         self._work: deque[Callable[[], object]] = deque()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
@@ -93,9 +99,11 @@ class Lane:
     def _run(self) -> None:
         file_calls.own_umask()
         poll = select.poll()
-        for fd in {self._wake, self.loans.inotify} - {-1}:
-            poll.register(fd, select.POLLIN)
+        poll.register(self._wake, select.POLLIN)
+        polled_inotify = -1
         while True:
+            if polled_inotify != self.loans.inotify:
+                poll.register(polled_inotify := self.loans.inotify, select.POLLIN)
             if not self._work and any(fd == self._wake for fd, _ in poll.poll(1000 * _COMPARE_S)):
                 os.eventfd_read(self._wake)
             with self._working:
@@ -176,10 +184,14 @@ class Lane:
                 raise wire.failure(errno.EXDEV)
             if _keeps_descriptor(request.call):
                 descriptors.check_room()
+            if not isinstance(request.call, _OF_AN_IDLE_MOUNT):
+                self.loans.enter()
             answer = self._operations.perform(peer, request, job or "")
             if isinstance(call := request.call, wire.Lock) and call.kind != fcntl.F_UNLCK and not others_are_quiet():
                 answer = msgspec.structs.replace(answer, needs_barrier=True)
         except OSError as error:
+            if error.errno == errno.EAGAIN and self._waits_for_lock(peer, request, others_are_quiet):
+                return
             answer = wire.Answer(error=error.errno or errno.EIO)
         except ValueError, OverflowError:
             answer = wire.Answer(error=errno.EINVAL)
@@ -187,6 +199,30 @@ class Lane:
             traceback.print_exc()
             answer = wire.Answer(error=errno.EIO)
         self.loans.answer_in_order(peer, request, answer)
+
+    def _waits_for_lock(self, peer: Peer, request: wire.Request, others_are_quiet: Callable[[], bool]) -> bool:
+        """Begin to wait for a busy lock if the request asks for that.  It is then served once more, without a wait."""
+        if not isinstance(call := request.call, wire.Lock) or not call.waits:
+            return False
+        key = self._operations.file(peer, call.handle).key
+        if (holder := self._locks.holder(peer, key, call)) is None:
+            return False
+        try:
+            fd = os.dup(holder.fd)
+        except OSError:
+            return False
+        again = msgspec.structs.replace(request, call=msgspec.structs.replace(call, waits=False))
+
+        def end_wait() -> None:
+            os.close(fd)
+            if self._locks.holder(peer, key, call) is holder:
+                self.serve(peer, again, others_are_quiet)
+            else:  # nobody would release that lock
+                peer.answer(request, wire.Answer(error=errno.EAGAIN))
+
+        if not (waits := self._lock_waits.begin(partial(await_lock, fd, call), partial(self.post, end_wait))):
+            os.close(fd)
+        return waits
 
     def _to_sync(self, peer: Peer, what: int | wire.Place) -> int:
         if isinstance(what, int):

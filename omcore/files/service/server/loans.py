@@ -13,7 +13,6 @@ import fcntl
 import os
 import struct
 import termios
-import threading
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -23,6 +22,7 @@ import msgspec
 from omcore.files.service.server.mappers import Mapped
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Handle, LaneHandles, is_directory
+from omcore.files.service.server.watch_budget import WatchBudget
 from omcore.files.service.wire import (
     ATTRIBUTES,
     CONTENT,
@@ -36,22 +36,13 @@ from omcore.files.service.wire import (
     Stamp,
     failure,
 )
-from omcore.host.linux import file_calls, procfs, syscalls
+from omcore.host.linux import file_calls, syscalls
 
 _MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _ARRIVED, _REMOVED, _SELF = 2, 4, 8, 0x3C0, 0x180, 0x200, 0xC00
 _OVERFLOW, _IGNORED, _DONT_FOLLOW = 0x4000, 0x8000, 0x2000000
 _EVENT = struct.Struct("iI4xI")
-_MOST_WATCHES, _MOST_FILES = 200_000, 1_000_000
+_MOST_FILES = 1_000_000
 _LEAST_READ, _WORTH_SEARCH = 64 << 10, 2 << 20  # what a request costs, and a search, in bytes that are sent
-
-
-def watch_budget() -> threading.Semaphore:
-    """Return a count of the watches that all lanes may use: half of the user's, whose other programs need some."""
-    limits = [2 * _MOST_WATCHES]
-    for path in ("/proc/sys/fs/inotify/max_user_watches", "/proc/sys/user/max_inotify_watches"):
-        with contextlib.suppress(OSError, ValueError):
-            limits.append(int(procfs.read_file(path)))
-    return threading.Semaphore(min(limits) // 2)
 
 
 class Item:
@@ -82,7 +73,7 @@ class Loan:
 class Loans:
     """The loans of one volume."""
 
-    def __init__(self, tree: LaneHandles, budget: threading.Semaphore) -> None:
+    def __init__(self, tree: LaneHandles, budget: WatchBudget) -> None:
         self._tree, self._budget = tree, budget
         self._items: dict[Key, Item] = {}
         self._watched: dict[int, Item] = {}
@@ -94,20 +85,29 @@ class Loans:
         self._acting: tuple[Peer, Key] | None = None
         self._copies: tuple[Peer, list[Recall]] | None = None  # of the recalls that one peer gets
         self.borrowers: Counter[Peer] = Counter()
-        try:
-            self.inotify = syscalls.inotify()
-        except OSError:
-            self.inotify = -1
+        self.inotify = budget.instance(in_use=False)
+
+    def enter(self) -> None:
+        """Note that a job uses more of this volume than its top, and watch that if there was no room before."""
+        if self.inotify >= 0:
+            return
+        self.inotify = self._budget.instance(in_use=True)
+        for loan in [loan for loan in self._blind if not loan.names and self.inotify >= 0]:
+            with contextlib.suppress(OSError):
+                self.release(loan.peer, self.take(loan.peer, self._tree.directory(loan.place)))
+                self._compare(loan, everything=True)
+                if loan.item.is_watched:
+                    self._blind.remove(loan)
 
     def _add_watch(self, path: str, events: int) -> int:
-        if self.inotify < 0 or not self._budget.acquire(blocking=False):
+        if self.inotify < 0 or not self._budget.watches.acquire(blocking=False):
             return -1
         try:
             watch = syscalls.inotify_watch(self.inotify, path, events | _ATTRIB | _SELF)
         except OSError:
             watch = -1
         if watch < 0 or watch in self._watched:
-            self._budget.release()
+            self._budget.watches.release()
         return watch
 
     def _take(self, peer: Peer, key: Key, path: str, mount: int, follow: bool) -> Item:
@@ -145,7 +145,7 @@ class Loans:
     def _unwatch(self, item: Item) -> None:
         if self._watched.pop(item.watch, None):
             file_calls.unwatch(self.inotify, item.watch)
-            self._budget.release()
+            self._budget.watches.release()
         item.watch = -1
 
     def directory(self, peer: Peer, place: Place) -> tuple[Loan, Handle]:

@@ -14,6 +14,7 @@ import os
 import threading
 from collections.abc import Callable
 
+from omcore.common.libc import checked, libc
 from omcore.files.service.ranges import Range, with_range
 from omcore.files.service.server.hidden import Identity
 from omcore.files.service.server.peer import Peer
@@ -35,6 +36,15 @@ def _apply(fd: int, kind: int, start: int, end: int) -> None:
 def _in_the_way(fd: int, call: Lock) -> Range:
     kind, start, length = range_locks.in_the_way(fd, _with_length(call.kind, call.start, call.end))
     return kind, start, start + length - 1 if length else NO_END
+
+
+def await_lock(fd: int, call: Lock) -> None:
+    """Take a lock as soon as it is free.  Unlike Python's own calls, this raises InterruptedError after a signal."""
+    if call.owner is None:
+        checked(libc.flock(fd, _OPERATIONS[call.kind]))
+    else:
+        wanted = range_locks.packed(*_with_length(call.kind, call.start, call.end))
+        checked(libc.fcntl(fd, fcntl.F_OFD_SETLKW, wanted))
 
 
 class Escrow:
@@ -148,6 +158,11 @@ class Locks:
             holder.take(self._escrow.claim(job, file.identity, False, call.start, call.end))
         holder.ranges = with_range(holder.ranges, call.kind, call.start, call.end)
         return ()
+
+    def holder(self, peer: Peer, key: Key, call: Lock) -> LockDescriptor | None:
+        """Return the descriptor on which a call has tried to take its lock, unless its owner has closed the file."""
+        name = (True, call.handle) if call.owner is None else (False, call.owner)
+        return locked.holders.get(name) if (locked := self._files.get((peer, key))) else None
 
     def _flock(self, locked: LockedFile, file: Handle, call: Lock, grant: str, job: str) -> None:
         if (holder := locked.holders.get((True, call.handle))) is None:

@@ -25,12 +25,13 @@ from omcore.files.service.server.barriers import Barriers
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.hidden import Hidden, MountTable
 from omcore.files.service.server.kept_tmp import KeptTmp, Needed
-from omcore.files.service.server.lane import Lane, needs_grant
-from omcore.files.service.server.loans import watch_budget
+from omcore.files.service.server.lane import CommonParts, Lane, needs_grant
+from omcore.files.service.server.lock_waits import LockWaits
 from omcore.files.service.server.locks import Escrow
 from omcore.files.service.server.mappers import Mappers
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import LaneHandles
+from omcore.files.service.server.watch_budget import WatchBudget
 from omcore.files.service.server_calls import ServerReply
 from omcore.host.linux import procfs, syscalls
 from omcore.types import HomeDoor
@@ -66,8 +67,8 @@ class Server:
         if (erased := self._tmp.erased) and erased.names is None:
             with contextlib.suppress(OSError):  # a full disk must not keep home's files from its jobs
                 self._grants.note_erased(erased.grants)
-        self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
-        self._barriers, self._mappers = Barriers(), Mappers(self._tmp.aliases)
+        self._barriers, self._callers = Barriers(), threading.BoundedSemaphore(CALLERS)
+        self._common = CommonParts(self._grants, self._escrow, WatchBudget(), Mappers(self._tmp.aliases), LockWaits())
         self._lanes: dict[int, Lane] = {}
         self._peers: dict[bytes, Peer] = {}  # by door
         self._listeners: dict[str, socket.socket] = {}  # by home's address
@@ -198,8 +199,7 @@ class Server:
                 self._barrier(peer, request, request.call)
             elif request.volume in self._lanes or len(self._lanes) < _MOST_LANES:
                 if (lane := self._lanes.get(request.volume)) is None:
-                    lane = Lane(request.volume, self._tree(), self._grants, self._escrow, self._watches, self._mappers)
-                    self._lanes[request.volume] = lane
+                    lane = self._lanes[request.volume] = Lane(request.volume, self._tree(), self._common)
                 if needs_grant(request.call) and (job := self._grants.job_of(peer.door, request.grant)):
                     lane.has_changed, lane.jobs[request.grant] = True, job
                 peer.volumes.add(request.volume)

@@ -85,7 +85,7 @@ class Operations:
                     self._tree.revalidate(call.place)
                 with self._tree.reach(call.place, by_key=not isinstance(call, wire.Open) or call.by_key) as file:
                     return self._on_file(peer, file, call, request.grant)
-            case wire.Read() | wire.Write() | wire.Allocate() | wire.Seek() | wire.Lock() | wire.Unlock():
+            case wire.Read() | wire.Write() | wire.Copy() | wire.Allocate() | wire.Seek() | wire.Lock() | wire.Unlock():
                 return self._on_open_file(peer, self.file(peer, call.handle), request, job)
             case wire.Close():
                 self.listings.close(peer, call.handle)
@@ -380,6 +380,10 @@ class Operations:
                 self._locks.unlock(peer, file.key, call.owner)
             case wire.Allocate():
                 file_calls.allocate(file.fd, call.mode, call.offset, call.size)
+            case wire.Copy():
+                source = self.file(peer, call.source).fd
+                copied = file_calls.copy_range(source, call.source_offset, file.fd, call.offset, call.size)
+                return Answer(facts=self._changed(peer, file), numbers=(copied,))
             case wire.Write():
                 _write(file.fd, call)
         return Answer(facts=self._changed(peer, file))

@@ -266,6 +266,7 @@ class LaneHandles:
             target=target,
             lasting=disk.mapped_change_time,
             fails_at_close=not disk.one_machine,
+            birth=max(0, min(found.birth, NO_END)),
         )
 
     def revalidate(self, place: Place) -> None:

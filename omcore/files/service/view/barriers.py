@@ -26,8 +26,10 @@ Work = Iterable[tuple[int, Future[Any]]]
 """Things that are under way, each with the volume that it depends on."""
 _ASK_AGAIN_S = 1.0
 _NEVER_HELD = (fuse.WRITE, fuse.FLUSH, fuse.RELEASE, fuse.RELEASEDIR)  # they learn nothing, and barriers must see them
+_OF_STATUS = (fuse.GETATTR, fuse.STATX)
 _ON_OPEN_FILES = (
     fuse.READ, fuse.READDIR, fuse.FSYNC, fuse.FSYNCDIR, fuse.FALLOCATE, fuse.LSEEK, fuse.GETLK, fuse.SETLK, fuse.SETLKW,
+    fuse.COPY_FILE_RANGE,
 )  # fmt: skip
 _OF_OPEN_FILE = 1  # among the flags of a GETATTR
 
@@ -144,7 +146,7 @@ class Barriers:
             await finished([work])
             if call.abandoned:
                 raise wire.failure(errno.EIO)
-            is_open = operation in _ON_OPEN_FILES or (operation == fuse.GETATTR and call.body[0] & _OF_OPEN_FILE)
+            is_open = operation in _ON_OPEN_FILES or (operation in _OF_STATUS and call.body[0] & _OF_OPEN_FILE)
             if not is_open and node.lost_names() != before:
                 raise wire.failure(errno.ESTALE)
         return await handler(call)

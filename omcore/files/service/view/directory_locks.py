@@ -24,7 +24,7 @@ from omcore.host.linux import procfs
 _SOON_S, _LATER_S = 0.05, 1.0
 _CHANGES = {
     fuse.SETATTR, fuse.MKDIR, fuse.MKNOD, fuse.SYMLINK, fuse.LINK, fuse.UNLINK, fuse.RMDIR, fuse.RENAME, fuse.RENAME2,
-    fuse.SETXATTR, fuse.REMOVEXATTR, fuse.CREATE, fuse.WRITE, fuse.FALLOCATE,
+    fuse.SETXATTR, fuse.REMOVEXATTR, fuse.CREATE, fuse.WRITE, fuse.FALLOCATE, fuse.COPY_FILE_RANGE,
 }  # fmt: skip
 _WRITING = os.O_ACCMODE | os.O_TRUNC
 

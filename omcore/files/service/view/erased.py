@@ -8,7 +8,7 @@ from omcore.files.service.view.kernel import KernelRequest
 from omcore.files.service.view.known_files import Nodes
 from omcore.forwarding import fuse
 
-_OF_TMP_ITSELF = (fuse.LOOKUP, fuse.GETATTR, fuse.ACCESS, fuse.STATFS, fuse.GETXATTR, fuse.LISTXATTR)
+_OF_TMP_ITSELF = (fuse.LOOKUP, fuse.GETATTR, fuse.STATX, fuse.ACCESS, fuse.STATFS, fuse.GETXATTR, fuse.LISTXATTR)
 
 
 def note(erased: wire.Erased, guests: Guests) -> None:

@@ -29,6 +29,7 @@ from omcore.forwarding import fuse
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _EXECUTES, _FROM_MAPPING, _KEEP_SIZE = 0x20, 1, 1
 _MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
+_CANNOT_COPY = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EBADF)  # the last: O_APPEND at home
 _REST_S, _LEASE_S = 5.0, 0.05
 _LIBRARY = re.compile(rb"\.so(\.\d+)*$")
 _ONLY_LOADED = re.compile(rb"(\.so(\.\d+)*|\.so\.cache|\.pyc)$")
@@ -186,7 +187,7 @@ class Files:
         if small and self._is_lent(node) and not reading.is_cached(self._nodes.content(node)):
             await finished([reading.fetch_small(node)])
         content = self._nodes.content(node)
-        is_code = executes or bool(node.last and _LIBRARY.search(node.last[1]))
+        is_code = handle.is_code = executes or bool(node.last and _LIBRARY.search(node.last[1]))
         if node.frozen is not None or (self._is_lent(node) and reading.is_cached(content)):
             if not is_code:  # which is better off with the version that it has
                 if not self._unpinned and not self._overdue:
@@ -430,6 +431,40 @@ class Files:
         if node.twin and destroys:
             node.twin.forget(offset, size)
         return b""
+
+    async def copy(self, call: KernelRequest) -> bytes:
+        """Have home copy a range.  After EOPNOTSUPP the kernel reads and writes it instead."""
+        source_number, start, number, offset, size = struct.unpack_from("<QQ8xQQQ", call.body)
+        source, handle = self.handles[source_number], self.handles[number]
+        await self._pin(source)
+        if not source.at_home or source.node.volume != handle.node.volume or handle.guest is None:
+            raise failure(errno.EOPNOTSUPP)
+        await self._link.await_writes(handle.guest)
+        if handle.error:
+            raise failure(handle.error)
+        done = 0
+        while done < size and not call.abandoned:
+            piece = wire.Copy(number, offset + done, source_number, start + done, min(size - done, wire.MOST_COPIED))
+            try:
+                done += (copied := await self._copy_piece(handle, piece))
+            except OSError as error:
+                if done:
+                    break
+                raise failure(errno.EOPNOTSUPP) if error.errno in _CANNOT_COPY else error from None
+            if copied < piece.size:
+                break
+        return struct.pack("<I4x", done)
+
+    async def _copy_piece(self, handle: OpenHandle, piece: wire.Copy) -> int:
+        node = handle.node
+        self._nodes.written.add(node)
+        handle.last_write = self._link.ask(node.volume, piece, handle.guest)
+        answer = await handle.last_write
+        self._nodes.learn(answer.facts, own=True)
+        self._nodes.new_content(node)
+        if node.twin:
+            node.twin.forget(piece.offset, answer.numbers[0])
+        return answer.numbers[0]
 
     async def lseek(self, call: KernelRequest) -> bytes:
         number, offset, whence = struct.unpack_from("<QqI", call.body)

@@ -12,12 +12,12 @@ from functools import partial
 
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.kernel import KernelRequest
-from omcore.files.service.view.known_files import KnownFile, Nodes
+from omcore.files.service.view.known_files import KnownFile, Nodes, with_birth
 from omcore.files.service.view.name_requests import NameRequests
 
 
 class Growth:
-    """Answers GETATTR."""
+    """Answers GETATTR and STATX."""
 
     def __init__(self, nodes: Nodes, names: NameRequests, files: Files) -> None:
         self._nodes, self._names, self._files = nodes, names, files
@@ -30,6 +30,10 @@ class Growth:
             if node.grown == size:
                 node.grown = 0
         return answer
+
+    async def statx(self, call: KernelRequest) -> bytes:
+        """The kernel asks this instead if a program wants the time of birth, from Linux 6.6 on."""
+        return with_birth(await self.getattr(call), self._nodes.of(call).facts.birth)
 
     async def _extend(self, node: KnownFile, size: int) -> None:
         await self._pages_dropped(node)  # the last one has zeros behind the old end

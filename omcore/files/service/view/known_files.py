@@ -25,6 +25,8 @@ from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
 from omcore.forwarding import fuse
 
 _MOST_MISSING = 256
+_BASIC_FIELDS, _BIRTH_FIELD = 0x7FF, 0x800
+_STATX = struct.Struct("<16x2I8x3IH2x3Q8x" + "qI4x" * 4 + "128x")
 _ATTRIBUTES, _ENTRY = struct.Struct("<3Q3q10I"), struct.Struct("<3Q8xI4x")
 
 
@@ -134,6 +136,7 @@ class OpenHandle:
         self.number, self.node, self.flags, self.thread = number, node, flags, thread
         self.guest: Guest | None = None
         self.at_home = self.executes = False
+        self.is_code = False  # a program or a library, which the next job will probably read too
         self.may_wait = True  # for the end of a lease
         self.opening: Future[None] | None = None
         self.fetching: Future[None] | None = None
@@ -411,6 +414,15 @@ class Nodes:
             inode(mount, node.volume, facts.key[1]), size, facts.blocks, atime, mtime, ctime, atime_ns, mtime_ns,
             ctime_ns, facts.mode, facts.links, *owner, 0, 1 << 16, 0,
         )  # fmt: skip
+
+
+def with_birth(answer: bytes, birth: int) -> bytes:
+    """Turn the answer to GETATTR into that to STATX."""
+    number, size, blocks, *times, mode, links, uid, gid, _, block_size, _ = _ATTRIBUTES.unpack_from(answer, 16)
+    atime, mtime, ctime = zip(times[:3], times[3:], strict=True)
+    known = _BASIC_FIELDS | (_BIRTH_FIELD if birth else 0)
+    numbers = known, block_size, links, uid, gid, mode, number, size, blocks
+    return answer[:16] + _STATX.pack(*numbers, *atime, *divmod(birth, 10**9), *ctime, *mtime)
 
 
 def inode(mount: Mount, volume: int, number: int) -> int:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import errno
 import fcntl
 import struct
+import time
 from collections.abc import Awaitable, Callable, Iterator
+
+import msgspec
 
 from omcore.files.service import wire
 from omcore.files.service.ranges import Range, with_range
@@ -20,7 +23,6 @@ from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 
 _REQUEST = struct.Struct("<8xQqqIII")
 _OF_SQLITE = range(1 << 30, (1 << 30) + 3)  # where its locks begin
-_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 
 
 class OwnerLocks:
@@ -40,12 +42,12 @@ class Locks:
     def __init__(self, loop: Loop, link: Link, nodes: Nodes) -> None:
         self._loop, self._link, self._nodes = loop, link, nodes
         self.held: dict[KnownFile, dict[tuple[bool, int], OwnerLocks]] = {}
-        self._waits: dict[KernelRequest, tuple[KnownFile, wire.Lock]] = {}  # between two tries
+        self._waits: dict[KernelRequest, tuple[KnownFile, wire.Lock]] = {}  # for a busy lock
 
     async def lock(self, call: KernelRequest, handle: OpenHandle, guest: Guest) -> bytes:
-        """Take, release or test a lock.  A wait is a series of tries, which any signal ends."""
+        """Take, release or test a lock.  A wait is a series of short waits at home, which any signal ends."""
         owner, start, end, kind, pid, is_flock = _REQUEST.unpack_from(call.body)
-        node, test, pause = handle.node, call.request.operation == fuse.GETLK, _FIRST_PAUSE_S
+        node, test = handle.node, call.request.operation == fuse.GETLK
         if test and start == end == PROBE:
             return struct.pack("<qqII", handle.number, owner_mark(owner), fcntl.F_WRLCK, 0)
         if not is_flock and start in _OF_SQLITE:
@@ -63,17 +65,17 @@ class Locks:
                 holder = self.held.setdefault(node, {}).setdefault(name, holder)
                 holder.handles = [*(other for other in holder.handles if other is not handle), handle]
             try:
-                answer = await self._link.ask(node.volume, wanted, guest)
+                answer = await self._ask(call, node, wanted, guest)
                 break
             except BlockingIOError:
                 if is_flock:
                     holder.ranges = []  # a conversion that fails has released the lock
                 if call.request.operation != fuse.SETLKW:
                     raise
-            await self._wait(call, node, wanted, pause)
-            pause = min(_LONGEST_PAUSE_S, 2 * pause)
             if call.interrupted or call.abandoned:
                 raise wire.failure(errno.EINTR)
+            self._check_deadlock(node, wanted)
+            wanted = msgspec.structs.replace(wanted, waits=True)
         self._nodes.learn(answer.facts)
         if test:
             kind, start, end = answer.numbers
@@ -89,7 +91,20 @@ class Locks:
         others = (holder for holder in self.held.get(node, {}).values() if holder.owner not in (None, asker))
         return next((holder.pid for holder in others if lock in holder.ranges), 0)
 
-    async def _wait(self, call: KernelRequest, node: KnownFile, wanted: wire.Lock, pause_s: float) -> None:
+    async def _ask(self, call: KernelRequest, node: KnownFile, wanted: wire.Lock, guest: Guest) -> wire.Answer:
+        if not wanted.waits:
+            return await self._link.ask(node.volume, wanted, guest)
+        self._waits[call], until = (node, wanted), time.monotonic() + wire.LOCK_WAIT_S
+        try:
+            return await self._link.ask(node.volume, wanted, guest)
+        except BlockingIOError:
+            if (left_s := until - time.monotonic()) > 0:  # home had no room for one more wait
+                await self._loop.sleep(left_s)
+            raise
+        finally:
+            del self._waits[call]
+
+    def _check_deadlock(self, node: KnownFile, wanted: wire.Lock) -> None:
         """Raise EDEADLK, as the kernel would, if those who have the lock on this node wait for its owner."""
         seen, waits = set[int](), [] if wanted.owner is None else [(node, wanted)]
         while waits:
@@ -98,9 +113,6 @@ class Locks:
                     raise wire.failure(errno.EDEADLK)
                 seen.add(owner)
                 waits += [wait for wait in self._waits.values() if wait[1].owner == owner]
-        self._waits[call] = node, wanted
-        await self._loop.sleep(pause_s)
-        del self._waits[call]
 
     def _in_the_way(self, node: KnownFile, wanted: wire.Lock) -> set[int]:
         return {

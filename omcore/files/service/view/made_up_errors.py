@@ -20,7 +20,7 @@ SHORTAGES = {
     errno.ENFILE: "its home cannot open more files; raise fs.file-max there",
     errno.ENOMEM: "its home's file server has no room for more files; run fewer jobs at once",
 }
-_WITHOUT_PATH = (fuse.READ, fuse.READDIR, fuse.FSYNC, fuse.FSYNCDIR, fuse.FALLOCATE, fuse.LSEEK)
+_WITHOUT_PATH = (fuse.READ, fuse.READDIR, fuse.FSYNC, fuse.FSYNCDIR, fuse.FALLOCATE, fuse.LSEEK, fuse.COPY_FILE_RANGE)
 _FORGET_S = 60.0
 _FIRST_OF_KERNEL = 512  # it rejects an answer with such a number, which NFS can leak
 

@@ -40,7 +40,8 @@ _MOST_MOUNTS, _FIND_MOUNTS_S = 200, 3.0
 _MOST_QUEUED = 10_000  # more than can have been queued when a barrier begins
 _CLEANING_UP = (fuse.RELEASE, fuse.RELEASEDIR, fuse.FLUSH)
 _TELLING_NOTHING = (*_CLEANING_UP, fuse.WRITE)
-_HOLDING_PAGES = (fuse.READ, fuse.OPEN, fuse.SETATTR, fuse.FALLOCATE, fuse.FSYNC)  # notices about pages wait for them
+_HOLDING_PAGES = (fuse.READ, fuse.OPEN, fuse.SETATTR, fuse.FALLOCATE, fuse.FSYNC, fuse.COPY_FILE_RANGE)
+"""Notices about pages wait for these requests."""
 
 
 class View:
@@ -376,5 +377,5 @@ def _handlers(names: NameRequests, files: Files, directories: DirectoryLocks, gr
         fuse.OPEN: files.open, fuse.CREATE: files.create, fuse.TMPFILE: files.create, fuse.READ: files.read,
         fuse.WRITE: files.write, fuse.FLUSH: files.flush, fuse.FSYNC: files.fsync, fuse.RELEASE: files.release,
         fuse.FALLOCATE: files.fallocate, fuse.LSEEK: files.lseek, fuse.GETLK: files.lock, fuse.SETLK: files.lock,
-        fuse.SETLKW: files.lock,
+        fuse.SETLKW: files.lock, fuse.COPY_FILE_RANGE: files.copy, fuse.STATX: growth.statx,
     }  # fmt: skip

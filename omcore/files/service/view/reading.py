@@ -43,7 +43,7 @@ class BlockCache:
         self._batches: dict[str, Future[None]] = {}
 
     def fits(self, content: Content) -> bool:
-        """Return whether a file is small enough to be cached."""
+        """Return whether a file is small enough to be cached whole."""
         return content.stamp[0] <= min(_MOST_CACHED, self._cache.limit // 4)
 
     def is_cached(self, content: Content) -> bool:
@@ -84,8 +84,9 @@ class BlockCache:
                 self._link.fetched_bytes += len(entry.data)
                 self._keep(self._nodes.content(node), 0, entry.data)
 
-    def _keep(self, content: Content, block: int, data: bytes) -> None:
-        if self.fits(content):
+    def _keep(self, content: Content, block: int, data: bytes, streams: bool = False) -> None:
+        """Of a large file, the cache takes some blocks, but none of a stream, which would only push all else out."""
+        if self.fits(content) or (not streams and self._cache.count(content.name) * BLOCK < self._cache.limit // 4):
             self._cache.keep(content.name, block, data)
         if not self._cache.has(content.name, block):
             self._recent[content.name, block] = data
@@ -104,7 +105,7 @@ class BlockCache:
             if asked.error is None and (facts := (answer := asked.result()).facts):
                 self._nodes.learn(facts)
                 if facts.stamp == content.stamp and handle.node.content is content and block in content.blocks:
-                    self._keep(content, block, answer.data)
+                    self._keep(content, block, answer.data, handle.window == _MOST_AHEAD and not handle.is_code)
 
         asked.then(came)
         return asked
