@@ -2,14 +2,16 @@
 
 import os
 import random
+import signal
 import subprocess
 import sys
+from pathlib import Path
 
 from omcore.files.service import wire
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import tree
 from omcore.shim import view_calls
-from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, view_for
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, signal_server, view_for
 
 SCALE = {}
 FILES = int(os.environ.get("OMVIEW_TEST_FILES", "30000"))
@@ -36,21 +38,23 @@ def eight_nodes_that_start_a_hundred_tasks_fetch_each_file_once(home, a, b):
 
 @scene
 def many_mounts_leave_the_user_inotify_and_the_one_in_use_is_watched(home, a, b):
-    for number in range(130):
+    Path("/proc/sys/user/max_inotify_instances").write_text("32")
+    signal_server(signal.SIGKILL), SERVER.review()
+    for number in range(40):
         (home / str(number)).mkdir()
         syscalls.mount("disk", f"{home}/{number}", "tmpfs")
-    (home / "99/f").write_text("old")
+    (home / "9/f").write_text("old")
     age()
     node = Node("mounting")
-    assert node(home / "99/f").read_text() == "old"
+    assert node(home / "9/f").read_text() == "old"
     before = node.view.counts().requests
-    assert (node(home / "99/f").read_text(), node.view.counts().requests) == ("old", before)
-    (home / "98/new").touch()
+    assert (node(home / "9/f").read_text(), node.view.counts().requests) == ("old", before)
+    (home / "8/new").touch()
     node.barrier()
-    assert node(home / "98").stat().st_mtime_ns == (home / "98").stat().st_mtime_ns
-    for fd in [syscalls.inotify() for _ in range(64)]:
+    assert node(home / "8").stat().st_mtime_ns == (home / "8").stat().st_mtime_ns
+    for fd in [syscalls.inotify() for _ in range(16)]:
         os.close(fd)
-    for number in range(130):
+    for number in range(40):
         syscalls.unmount(f"{home}/{number}")
 
 
