@@ -1,7 +1,9 @@
 """Jobs in a directory that each host sees through a cache of its own, as on NFS."""
 
+import contextlib
 import re
 import shutil
+import sqlite3
 import subprocess
 from pathlib import Path
 
@@ -92,6 +94,28 @@ def test_a_lock_that_proc_does_not_list_keeps_its_job_here(cached, place, call):
         assert job.stdout.readline() == b"free\n"
         cached.migrate("job", "node2")
     assert job.returncode == 0
+
+
+COMMITS = """
+import sqlite3, sys
+database = sqlite3.connect("counter", timeout=60)
+for _ in sys.stdin:
+    database.execute("update counter set value = value + 1"), database.commit()
+    print(*database.execute("select value from counter").fetchone(), flush=True)
+"""
+
+
+def test_a_lock_shows_what_another_host_has_written_to_an_open_file(cached, place):
+    with contextlib.closing(sqlite3.connect(place / "counter")) as database:
+        database.executescript("create table counter(value); insert into counter values(0)")
+    with contextlib.ExitStack() as running:
+        writers = []
+        for node in ("node1", "node2"):
+            words = cached.words("node1", "omview", "run", "-q", "--on", node, "--", "python3", "-c", COMMITS)
+            writers.append(running.enter_context(subprocess.Popen(words, cwd=place, stdin=-1, stdout=-1, bufsize=0)))
+        for turn in range(10):
+            writers[turn % 2].stdin.write(b"\n")
+            assert int(writers[turn % 2].stdout.readline()) == turn + 1
 
 
 def test_a_parent_sees_what_its_part_did(cached, place):

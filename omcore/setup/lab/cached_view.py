@@ -7,6 +7,7 @@ FUSE would not forget those when their directory has changed.  It works in the d
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import fcntl
 import os
@@ -14,12 +15,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from omcore.common import remedies
 from omcore.errors import LabError
-from omcore.host.linux import syscalls
+from omcore.host.linux import file_calls, syscalls
 from omcore.setup.lab.shared_locks import SharedLocks
 
 KIND = "nfs-lab"
@@ -99,6 +101,9 @@ class CachedView:
     def write(self, path: str, data: bytes, offset: int, fd: int) -> int:
         return os.pwrite(fd, data, offset)
 
+    def fallocate(self, path: str, mode: int, offset: int, size: int, fd: int) -> None:
+        file_calls.allocate(fd, mode, offset, size)
+
     def fsync(self, path: str, data_only: int, fd: int) -> None:
         os.fsync(fd)
 
@@ -153,22 +158,35 @@ class CachedView:
 
 
 class LockingView(CachedView):
-    """A `CachedView` whose locks exclude all hosts.  Without these operations, each host's kernel keeps its own."""
+    """A `CachedView` whose locks exclude all hosts.  Without these operations, each host's kernel keeps its own.
 
-    def __init__(self, directory: str, caller: Callable[[], object], locks: SharedLocks) -> None:
+    As on NFS, a file's cache is written back before each unlock, and dropped after each lock.  `uncache` does both.
+    """
+
+    def __init__(
+        self, directory: str, caller: Callable[[], object], locks: SharedLocks, uncache: Callable[[str], None]
+    ) -> None:
         super().__init__(directory, caller)
-        self._locks = locks
+        self._locks, self._uncache = locks, uncache
 
     def flock(self, path: str, fd: int, operation: int) -> None:
-        self._locks.flock(fd, operation)
+        self._change_lock(path, partial(self._locks.flock, fd, operation), releases=bool(operation & fcntl.LOCK_UN))
 
-    def lock(self, fd: int, owner: int, command: int, record: Any) -> None:
+    def lock(self, path: str, fd: int, owner: int, command: int, record: Any) -> None:
         """Carry out fcntl().  `record` is its `struct flock`."""
         wanted = record.l_type, record.l_start, record.l_len
         if command == fcntl.F_GETLK:
             record.l_type, record.l_start, record.l_len = self._locks.in_the_way(fd, owner, wanted)
-        else:
-            self._locks.take(fd, owner, wanted, waits=command == fcntl.F_SETLKW)
+        elif record.l_type != fcntl.F_UNLCK or self._locks.has_locked(fd, owner):  # each close() asks for an unlock
+            take = partial(self._locks.take, fd, owner, wanted, waits=command == fcntl.F_SETLKW)
+            self._change_lock(path, take, releases=record.l_type == fcntl.F_UNLCK)
+
+    def _change_lock(self, path: str, change: Callable[[], None], releases: bool) -> None:
+        if releases:
+            self._uncache(path)
+        change()
+        if not releases:
+            self._uncache(path)
 
     def release(self, path: str, fd: int) -> None:
         self._locks.closed(fd)
@@ -198,18 +216,26 @@ def mount(directory: str) -> None:
 
 def serve(directory: str, place: str) -> None:
     """Serve the view of a directory until it is unmounted.  `place` is libfuse's mount point."""
-    import mfusepy  # raises OSError without libfuse
+    os.environ["FUSE_LIBRARY_NAME"] = "fuse3"  # version 2 cannot drop a file's cache
+    import mfusepy  # raises OSError without it
 
     class WithLockOwners(mfusepy.FUSE):  # type: ignore[misc]  # the library has no types
         def lock(self, path: bytes, file: Any, command: int, record: Any) -> None:
-            self.operations.lock(file.contents.fh, file.contents.lock_owner, command, record.contents)
+            self.operations.lock(
+                os.fsdecode(path), file.contents.fh, file.contents.lock_owner, command, record.contents
+            )
 
-    locks = SharedLocks(mfusepy._libfuse.fuse_interrupted)
+    def uncache(path: str) -> None:
+        mounted = ctypes.c_void_p(libfuse.fuse_get_context().contents.fuse)
+        libfuse.fuse_invalidate_path(mounted, os.fsencode(path))
+
+    libfuse = mfusepy._libfuse  # it does not wrap these calls
+    locks = SharedLocks(libfuse.fuse_interrupted)
     syscalls.set_name(PROCESS_NAME.encode())
     os.umask(0)
     with contextlib.suppress(RuntimeError):  # libfuse has said why
         WithLockOwners(
-            LockingView(directory, mfusepy.fuse_get_context, locks),
+            LockingView(directory, mfusepy.fuse_get_context, locks, uncache),
             place,
             foreground=True,
             fsname="lab",
@@ -218,7 +244,6 @@ def serve(directory: str, place: str) -> None:
             default_permissions=True,
             entry_timeout=TRUST_S,
             attr_timeout=TRUST_S,
-            **({"nonempty": True} if mfusepy.fuse_version_major == 2 else {}),
         )
 
 

@@ -39,9 +39,11 @@ class SharedLocks:
 
     def take(self, fd: int, owner: int, lock: RangeLock, waits: bool) -> None:
         """Take or release a lock of fcntl()."""
-        if lock[0] == fcntl.F_UNLCK and (os.fstat(fd).st_ino, owner) not in self._holders:
-            return  # each close() asks for this
         self._attempt(partial(range_locks.take, self._descriptor(fd, owner), lock), waits)
+
+    def has_locked(self, fd: int, owner: int) -> bool:
+        """Return whether an owner may have a lock of fcntl() on this file."""
+        return (os.fstat(fd).st_ino, owner) in self._holders
 
     def in_the_way(self, fd: int, owner: int, lock: RangeLock) -> RangeLock:
         """Return what F_GETLK would."""

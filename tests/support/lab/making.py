@@ -43,7 +43,7 @@ def lab_of_three(
         pytest.skip("no CRIU: make criu")
     name = f"e2e-{uuid.uuid4().hex[:8]}"
     mounted = None
-    if not cached and fuse.may_mount() and (find_library("fuse3") or find_library("fuse")):
+    if not cached and fuse.may_mount() and find_library("fuse3"):
         (mounted := shared / f"mounted-{name}").mkdir()
         (mounted / "ticker.py").write_text(TICKER)
     for place in own:
