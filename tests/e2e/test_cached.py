@@ -53,6 +53,16 @@ def test_the_view_has_stale_names_and_sizes_until_they_are_opened(cached, place)
     assert shell(cached, place, "node1", f"cat grown; : <.; {look}") == "ab2\n0\n"
 
 
+def test_a_program_creates_a_file_again_each_time_that_another_host_has_deleted_it(cached, place):
+    words = cached.words("node1", "sh", "-ec", "while echo >journal; do echo made; read next || exit 0; done")
+    with subprocess.Popen(words, cwd=place, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as writer:
+        for _ in range(4):
+            assert writer.stdout.readline() == b"made\n"
+            (place / "journal").unlink()
+            writer.stdin.write(b"\n")
+        assert writer.stdout.readline() == b"made\n"
+
+
 def test_the_view_loses_appends(cached, place):
     words = cached.words("node1", "sh", "-c", "exec 3>>log; echo open; read go; echo one >&3")
     with subprocess.Popen(words, cwd=place, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:

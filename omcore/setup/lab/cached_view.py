@@ -61,6 +61,7 @@ class CachedView:
         try:
             found = os.lstat(f".{path}")
         except FileNotFoundError:
+            self._repeating.discard(self._caller())  # its repeated call does not get as far as `open`
             missing[path] = time.monotonic() + TRUST_S
             raise OSError(errno.ESTALE if self._told.pop(path, None) else errno.ENOENT, path) from None
         if self._told.get(path) != _version(found):
