@@ -81,7 +81,7 @@ async def witnessed(cedar):
 
 async def stays_running(pid):
     """Watch a process for longer than a lease holds."""
-    with pytest.raises(AssertionError, match="did not come true"):
+    with pytest.raises(AssertionError, match="in vain"):
         await until(lambda: procfs.state(pid) in "tT", 4)
 
 
@@ -217,7 +217,7 @@ async def test_a_lease_follows_a_move_and_needs_a_checkpoint(three, work, monkey
         hasten(ash, birch)
         await until(lambda: "because it has no checkpoint yet" in row(ash, job).doubt.text)
         before = lines(work / "log")
-        with pytest.raises(AssertionError, match="did not come true"):
+        with pytest.raises(AssertionError, match="in vain"):
             await until(lambda: procfs.state(pid) in "XZ" or lines(work / "log") != before, 1)
     await counts(work)  # a grant resumes it, and its home hears of that a moment later
     await ash.names("ash", "birch", "cedar")

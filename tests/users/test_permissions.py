@@ -118,7 +118,7 @@ async def test_root_signals_what_may_not_be_read_as_its_user(acting: Permissions
 
 async def test_a_set_uid_program_may_be_killed_but_not_moved(acting: Permissions, tmp_path: Path) -> None:
     """Attack case 21: who started it may signal it, as kill(2) says; its memory is not his."""
-    place = Path("/dev/shm") / f"omacting-{os.getpid()}"
+    place = Path("/var/tmp") / f"omacting-{os.getpid()}"  # /dev/shm is mounted with nosuid
     place.mkdir(mode=0o755)
     try:
         program = Path(shutil.copy(shutil.which("sleep") or "/bin/sleep", place / "nap"))
