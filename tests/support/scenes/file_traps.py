@@ -655,6 +655,19 @@ def git_clones_with_hard_links(home, a, b):
 
 
 @scene
+def a_named_pipe_that_its_job_has_removed_answers_as_at_home(home, a, b):
+    def answers(place):
+        os.mkfifo(place / "pipe")
+        with open(place / "pipe", "r+b", 0) as pipe:
+            (place / "pipe").unlink()
+            fd = pipe.fileno()
+            return os.fstat(fd).st_nlink, os.listxattr(fd), os.access(f"/proc/self/fd/{fd}", os.W_OK)
+
+    assert answers(a(home)) == answers(home)
+    assert not a.barrier().lost
+
+
+@scene
 def a_working_directory_that_its_job_has_removed_has_no_links(home, a, b):
     for remove in ("rmdir ../d", "mkdir ../e; mv -T ../e ../d"):
         assert sh(f"mkdir d; cd d; {remove}; stat -c %h .; ls -A", a(home)) == "0\n"

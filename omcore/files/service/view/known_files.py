@@ -97,6 +97,11 @@ class KnownFile:
         """Whether it is a directory."""
         return stat.S_ISDIR(self.facts.mode)
 
+    @property
+    def is_channel(self) -> bool:
+        """Whether it is a named pipe or a socket.  Home does not open those, so they outlive their names only here."""
+        return stat.S_ISFIFO(self.facts.mode) or stat.S_ISSOCK(self.facts.mode)
+
     def path(self) -> tuple[bytes, ...]:
         """Return the names from the root to where it was seen last."""
         names, node = list[bytes](), self

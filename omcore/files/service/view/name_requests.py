@@ -137,7 +137,12 @@ class NameRequests:
         if not node.sure:
             if node.is_directory:
                 self._nodes.listing(node)
-            self._nodes.learn((await self._link.ask(node.volume, wire.Stat(node.place()))).facts)
+            try:
+                self._nodes.learn((await self._link.ask(node.volume, wire.Stat(node.place()))).facts)
+            except OSError as error:
+                if error.errno != errno.ESTALE or not node.is_channel:
+                    raise
+                node.facts = msgspec.structs.replace(node.facts, links=0, has_attributes=False)
 
     async def lookup(self, call: KernelRequest) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
@@ -170,8 +175,7 @@ class NameRequests:
         except OSError as error:  # a new pod must find a held name to cover it, also while home replaces its file
             if error.errno != errno.ESTALE:
                 raise
-            is_channel = stat.S_ISFIFO(node.facts.mode) or stat.S_ISSOCK(node.facts.mode)
-            if is_channel or (node.removed and self.in_use.is_open(node)):  # it lives on here without a name
+            if node.removed and self.in_use.is_open(node):  # it lives on here without a name
                 node.facts = msgspec.structs.replace(node.facts, links=0)
             elif not self.points.holds(node):
                 raise
@@ -227,7 +231,7 @@ class NameRequests:
 
     async def statfs(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
-        if node.frozen is not None or stat.S_ISFIFO(node.facts.mode):  # those can live here without a file at home
+        if node.frozen is not None or node.is_channel:  # those can live here without a file at home
             node = self._nodes.by_number[call.mount.top]
         return struct.pack("<5Q3I28x", *(await self._link.ask(node.volume, wire.Space(node.place()))).numbers)
 
