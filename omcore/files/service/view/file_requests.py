@@ -187,7 +187,7 @@ class Files:
         if small and self._is_lent(node) and not reading.is_cached(self._nodes.content(node)):
             await finished([reading.fetch_small(node)])
         content = self._nodes.content(node)
-        is_code = handle.is_code = executes or bool(node.last and _LIBRARY.search(node.last[1]))
+        is_code = executes or bool(node.last and _LIBRARY.search(node.last[1]))
         if node.frozen is not None or (self._is_lent(node) and reading.is_cached(content)):
             if not is_code:  # which is better off with the version that it has
                 if not self._unpinned and not self._overdue:

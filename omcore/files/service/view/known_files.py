@@ -141,7 +141,6 @@ class OpenHandle:
         self.number, self.node, self.flags, self.thread = number, node, flags, thread
         self.guest: Guest | None = None
         self.at_home = self.executes = False
-        self.is_code = False  # a program or a library, which the next job will probably read too
         self.may_wait = True  # for the end of a lease
         self.opening: Future[None] | None = None
         self.fetching: Future[None] | None = None

@@ -105,7 +105,7 @@ class BlockCache:
             if asked.error is None and (facts := (answer := asked.result()).facts):
                 self._nodes.learn(facts)
                 if facts.stamp == content.stamp and handle.node.content is content and block in content.blocks:
-                    self._keep(content, block, answer.data, handle.window == _MOST_AHEAD and not handle.is_code)
+                    self._keep(content, block, answer.data, handle.window == _MOST_AHEAD)
 
         asked.then(came)
         return asked
