@@ -84,7 +84,7 @@ def witnessed(
     regions, late = dict(proof.regions), proof.late
     for top, path in witnesses.items():
         ours, theirs = at_home.get(path, _LATE), on_node.get(path)
-        regions[top] = theirs is not None and theirs.locked and ours.inode == theirs.inode
+        regions[top] = theirs is not None and theirs.locked and ours != _LATE and ours.inode == theirs.inode
         late |= _LATE in (ours, theirs)
     return msgspec.structs.replace(proof, regions=regions, open=proof.open - witnesses.keys(), late=late)
 

@@ -21,7 +21,10 @@ _WAIT4_BYTES, _ALIGNED = 128, 16
 
 # From glibc 2.41 on, wait4() calls a chain of three functions.  These are the ways from their system calls back to it,
 # none of which changes %r10, the address of the struct rusage.  ".." is a byte of an address.
-_PADDING = "e9........ 662e0f1f840000000000"  # behind the jump that ends wait3(); then a longer padding, or endbr64
+_PADDINGS = (  # behind the jump that ends wait3()
+    "e9........ 662e0f1f840000000000 0f1f4000",
+    f"e9........ 662e0f1f840000000000 {_LANDING.hex()}",
+)
 _OUTER = "4883ec10 4863d2 4863ff 4531c9 6a3d 4531c0 e8........ 4883c418 c3"
 _MIDDLE = "4883ec10 ff742418 e8........ 5a 59 483d00f0ffff 7709 4883c408 c3"
 _INNER = (
@@ -104,7 +107,7 @@ def _is_chain(outer: int, read: Read) -> bool:
     def called(address: int) -> int:
         return address + 5 + int.from_bytes(read(address + 1, 4), "little", signed=True)
 
-    if not (has(outer, _OUTER) and has(outer - _PADDING_BYTES - 5, _PADDING)):
+    if not (has(outer, _OUTER) and any(has(outer - _PADDING_BYTES - 5, padding) for padding in _PADDINGS)):
         return False
     if not has(middle := called(outer + _OUTER_CALL), _MIDDLE):
         return False
