@@ -4,9 +4,11 @@ import pytest
 
 from omcore.adoption.balancer_rules import why_stays
 from omcore.host.linux import procfs
+from omcore.preflight.live_tmp import _could_leave
 from tests.forwarding.kit import python
 from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
+from tests.support.waiting import until
 from tests.support.workers.kit import MARKS, job, pod_of
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]
@@ -20,7 +22,7 @@ for _ in range(2):
         os._exit(0)
 print(os.wait()[1], os.wait()[1])
 """
-RUNS = "subprocess.Popen(['sleep', 'infinity']); time.sleep(1.1)"  # a child counts from the age of a second
+RUNS = "subprocess.Popen(['sleep', 'infinity'])"
 MANUAL = {
     "a child": ("", RUNS, "it runs programs"),
     "asked": ("copy", "os.system(':')", ""),
@@ -29,12 +31,20 @@ MANUAL = {
 }
 
 
+def programs_that_could_leave(root):
+    programs = [pid for worker in procfs.children(root) for pid in procfs.children(worker)]
+    return sum(map(_could_leave, procfs.stats(programs)))
+
+
 @pytest.mark.parametrize("case", long_except(MANUAL, "a child"))
 async def test_a_manual_move_names_a_copy(root, ash, birch, case):
     tmp, has, why = MANUAL[case]
     await meet(ash, birch)
     async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(TWO_CHILDREN.format(has))) as made:
-        moved = await ash.client.move_part(made.id, *await made.workers(), "birch")
+        workers = await made.workers()
+        if has == RUNS:
+            await until(lambda: programs_that_could_leave(pod_of(ash, made.id).root_pid) == 2)
+        moved = await ash.client.move_part(made.id, *workers, "birch")
         assert pod_of(birch, moved.job).is_worker == (tmp == "live")
         assert [why in text for text in moved.losses if "a copy of" in text] == [True] * bool(why)
 
