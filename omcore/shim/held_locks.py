@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import struct
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -60,9 +59,8 @@ def _open_files(pids: list[int], inodes: set[int]) -> Iterator[HomeDescriptor]:
         if (ours := pod_processes.borrow(pid, fd)) < 0:
             continue
         try:
-            answer = fcntl.fcntl(ours, fcntl.F_OFD_GETLK, range_locks.packed(fcntl.F_WRLCK, PROBE, 1))
+            kind, start, length = range_locks.in_the_way(ours, (fcntl.F_WRLCK, PROBE, 1))
         finally:
             os.close(ours)
-        kind, start, length = struct.unpack_from("h6xqq", answer)
         if kind != fcntl.F_UNLCK and length and start + length <= PROBE:  # a real lock would cover the byte
             yield HomeDescriptor(pid, fd, flags & os.O_ACCMODE, start, start + length - 1)

@@ -68,7 +68,7 @@ class _Guard:
             if self.lock.style == FLOCK:
                 fcntl.flock(self._fd, _FLOCKS[kind] | fcntl.LOCK_NB)
             else:
-                fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, range_locks.packed(kind, self.lock.start, self.lock.length))
+                range_locks.take(self._fd, (kind, self.lock.start, self.lock.length))
         except OSError:
             return False
         return True

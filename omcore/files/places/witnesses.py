@@ -44,9 +44,10 @@ def keep(places: Places, line: int) -> None:
     with contextlib.ExitStack() as kept:
         paths = {}
         for region, directories in places.directories.items():
-            made = (_create(directory, kept) for directory in directories)
-            if path := next(filter(None, made), ""):
-                paths[region] = path
+            for directory in directories:
+                if witness := _create(directory, kept):
+                    paths[region] = witness
+                    break
         with contextlib.suppress(ConnectionError):  # the proof was given up
             write_all(line, msgspec.json.encode(paths) + b"\n")
             os.read(line, 1)

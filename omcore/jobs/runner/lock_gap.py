@@ -96,8 +96,7 @@ def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:
                 files.append(ours)
             elif (words[1], words[3]) == ("POSIX", "READ"):
                 opened.callback(os.close, ours := os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK))
-                shared = range_locks.packed(fcntl.F_RDLCK, *record_locks.range_of(*words[-2:]))
-                fcntl.fcntl(ours, fcntl.F_OFD_SETLK, shared)
+                range_locks.take(ours, (fcntl.F_RDLCK, *record_locks.range_of(*words[-2:])))
                 files.append(ours)
         deposit_locks(server, job, files)
 

@@ -92,7 +92,9 @@ class Loans:
         if self.inotify >= 0:
             return
         self.inotify = self._budget.instance(in_use=True)
-        for loan in [loan for loan in self._blind if not loan.names and self.inotify >= 0]:
+        if self.inotify < 0:
+            return
+        for loan in [loan for loan in self._blind if not loan.names]:
             with contextlib.suppress(OSError):
                 self.release(loan.peer, self.take(loan.peer, self._tree.directory(loan.place)))
                 self._compare(loan, everything=True)
