@@ -18,7 +18,7 @@ from omcore.host.processor.allowed_processors import Unfit
 
 _CALL_GETRES = bytes.fromhex("b8e5000000 0f05 c3")  # mov $229,%eax; syscall; ret
 _SIGTRAP, _STOPS_S = 5, 1.0
-_STEPS_S = 2.0  # each timer tick makes a reading start again, so on a busy node it can take thousands of steps
+_STEPS_S = 0.5  # of our CPU time; each timer tick makes a reading start again, so it can take thousands of steps
 _FORCED = 1 << 4 | 1 << 6 | 1 << 10  # SIGTRAP, SIGBUS, SIGSEGV: a step or a fault would remove a blocked handler
 
 
@@ -101,14 +101,15 @@ def step(vdso: Vdso, thread: int, to_call: bool, most: int = 1 << 62) -> int:
     blocked = ptrace.mask(thread)
     ptrace.mask(thread, ptrace.ALL_SIGNALS & ~_FORCED)
     try:
-        until = time.monotonic() + _STEPS_S
+        until = time.thread_time() + _STEPS_S
         for _ in range(most):
-            at = machine.get(ptrace.registers(thread, machine), "pc") if to_call else 0
-            if time.monotonic() > until or (at and ptrace.word(thread, at).startswith(machine.call)):
+            at = ptrace.register(thread, machine, "pc") if to_call else 0
+            if time.thread_time() > until or (at and ptrace.word(thread, at).startswith(machine.call)):
                 break
             ptrace.step(thread)
-            if ptrace.signalled(status := stops.arrive(thread)) and (
-                os.WSTOPSIG(status) != _SIGTRAP or not vdso.has(machine.get(ptrace.registers(thread, machine), "pc"))
+            status = ptrace.stop_of(thread) or 0  # with a sleep in each step, no reading would fit between two ticks
+            if ptrace.signalled(status) and (
+                os.WSTOPSIG(status) != _SIGTRAP or not vdso.has(ptrace.register(thread, machine, "pc"))
             ):
                 break
     finally:
