@@ -20,6 +20,7 @@ def test_running_threads_are_held_by_thread_hold() -> None:
         "omcore/host/linux/thread_hold.py",
         "omcore/capture/",  # attaches to threads of processes that are already stopped
         "omcore/forwarding/restarts.py",  # attaches to one thread that waits in a forwarded call
+        "omcore/shim/trapped/waiting_calls.py",  # likewise, in a trapped call
     )
     assert_only_in(
         r"\bSEIZE\b|0x4206|libc\.ptrace\(",

@@ -19,6 +19,8 @@ TRAP_NOTE = "/run/omview/trapped"
 """Exists in a pod whose job has the seccomp filter of `trapped/`."""
 SEEKS_NOTE = "/run/omview/seeks"
 """The same for the filter of `trapped/seeks.py`.  It has an entry for each pipe that stands for a file."""
+FILTERS_NOTE = "/run/omview/filters"
+"""In the place of those two: how many seccomp filters of a thread are omview's at most.  Empty if all of them are."""
 _OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
 _HARMLESS = 1 << 16 | 1 << 17 | 1 << 22 | 1 << 27  # SIGCHLD, SIGCONT, SIGURG, SIGWINCH
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -148,7 +150,24 @@ def filters_calls(thread: int) -> bool:
 
 def are_own_filters(thread: int, count: int) -> bool:
     """Return whether a thread with so many seccomp filters has omview's, and no other."""
-    return count > 0 and count <= sum(os.path.exists(f"/proc/{thread}/root{note}") for note in (TRAP_NOTE, SEEKS_NOTE))
+    if not count:
+        return False
+    try:
+        return count <= int(procfs.read(thread, f"root{FILTERS_NOTE}") or count)
+    except OSError:
+        return count <= sum(os.path.exists(f"/proc/{thread}/root{note}") for note in (TRAP_NOTE, SEEKS_NOTE))
+
+
+def note_own_filters(most: int | None) -> None:
+    """Note in this pod how many filters of a thread are omview's at most; None if all are."""
+    os.makedirs(TRAP_NOTE, exist_ok=True)
+    with open(FILTERS_NOTE, "w", encoding="ascii") as note:
+        note.write("" if most is None else str(most))
+
+
+def has_only_own_filters() -> bool:
+    """Return whether it is known that no program in this pod has set a seccomp filter."""
+    return os.path.exists(FILTERS_NOTE) and not os.path.getsize(FILTERS_NOTE)
 
 
 def redirected(pid: int) -> set[str]:

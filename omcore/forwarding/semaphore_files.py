@@ -11,14 +11,11 @@ import os
 from collections.abc import Iterable
 
 from omcore.capture import pod_processes
-from omcore.capture.clocks import Clock
 from omcore.capture.kinds.memory import nameless
-from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
-from omcore.capture.tracing.interrupted_calls import Waits
+from omcore.capture.tracing.holding import HoldOf
 from omcore.forwarding.holdings import is_semaphore
 from omcore.host.linux import procfs
-from omcore.host.linux.thread_hold import ThreadHold
 
 _BYTES, _PAGE = 32, 4096
 _READ_WRITE, _SHARED = 3, 1
@@ -45,7 +42,7 @@ class SemaphoreFiles:
     def __init__(self) -> None:
         self.open: dict[nameless.Key, int] = {}
 
-    def find(self, tree: list[int], clock: Clock) -> None:
+    def find(self, tree: list[int], held: HoldOf) -> None:
         """Open a file for each semaphore of these running processes; raises OSError, ValueError or SeizeError."""
         everybody = mapped(pod_processes.pids())
         used = {nameless.key(one) for mappings in everybody.values() for one in mappings}
@@ -64,26 +61,20 @@ class SemaphoreFiles:
             else:
                 lost.add(key)
         if lost:
-            self._replace(lost, clock)
+            self._replace(lost, held)
 
     def close_named(self) -> None:
         """Close the semaphore files that can be reopened by name, or they would seem to be in use outside the job."""
         for key in [key for key, fd in self.open.items() if os.fstat(fd).st_nlink]:
             os.close(self.open.pop(key))
 
-    def _replace(self, lost: set[nameless.Key], clock: Clock) -> None:
+    def _replace(self, lost: set[nameless.Key], held: HoldOf) -> None:
         def users() -> dict[int, list[procfs.Mapping]]:
             found = mapped(pod_processes.pids())
             return {pid: its for pid, all_ in found.items() if (its := [m for m in all_ if nameless.key(m) in lost])}
 
-        waits = Waits(users(), clock)
-        with ThreadHold() as hold:
-            try:
-                hold.take(users)
-                waits.confirm()
-                self._move_to_memfds(users())
-            finally:
-                stops.all_wait_on(hold.threads, waits)
+        with held(users):
+            self._move_to_memfds(users())
 
     def _move_to_memfds(self, users: dict[int, list[procfs.Mapping]]) -> None:
         """Move semaphores into memfds.  Every step that can fail comes before the first mapping is replaced."""

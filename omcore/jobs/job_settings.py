@@ -92,6 +92,8 @@ class JobSettings:
         if why := self.why_not(home, dest):
             there = self._context.cluster.name(dest)
             raise Refused(f"{name} cannot move to {there}: {why}.", f"omview job {name} only any not none")
+        if by_itself and home.meta.needs_home and dest != self._context.me:
+            raise Refused(f"{name} stays at home, where it has returned to {home.meta.needs_home}.")
         if by_itself and self._moves_left(home) == 0:
             raise Refused(f"{name} has moved {home.meta.wishes.moves_hour} times in the last hour, its limit.")
 
@@ -120,17 +122,19 @@ class JobSettings:
         wishes = home.meta.wishes
         names = self.names() if wishes.only or wishes.never else {}
         left = self._moves_left(home)
+        allowed = tuple(sorted(numbers(wishes.only, names))) if wishes.only else None
+        is_whole = wishes.together or home.meta.ties.own_net or home.meta.needs_home or self._jobs.locker(home)
         self._context.post(
             home.runner,
             Wished(
                 job=home.id,
-                allowed=tuple(sorted(numbers(wishes.only, names))) if wishes.only else None,
+                allowed=(self._context.info.number,) if home.meta.needs_home else allowed,
                 forbidden=tuple(sorted(numbers(wishes.never, names))),
                 priority=wishes.priority,
                 moves_left=-1 if left is None else left,
                 hint=wishes.hint,
                 cpu_s=home.meta.cpu_s,
-                spreads=not (wishes.together or home.meta.ties.own_net or self._jobs.locker(home)),
+                spreads=not is_whole,
                 causes=home.meta.causes,
             ),
         )

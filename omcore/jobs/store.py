@@ -130,6 +130,7 @@ class Meta(msgspec.Struct, frozen=True):
     replaced_in: JobId = JobId("")  # of a part whose node is said to be off: the list that runs its task again
     untold: tuple[Lease, ...] = ()  # revoked leases of which their runners have not heard yet
     errors: str = ""  # the file for its errors, if that is not `output`
+    needs_home: str = ""  # what it has returned home to do, as `HomeNeed.words`; nothing moves it unasked since
 
     def end_record(self, end: End, runner: str) -> EndRecord:
         """Return all that is recorded about the job's end, given the one in its journal."""

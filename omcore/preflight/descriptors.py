@@ -178,6 +178,8 @@ class Descriptors:
             self.locked[lock[5]] = path.removesuffix(DELETED)
             if (lock[1], lock[3]) == ("POSIX", "WRITE") and databases.is_its_lock(path, lock[6]):
                 found.hold("transaction", who, path.removesuffix("-shm"))
+            if lock[1] in ("POSIX", "OFDLCK"):
+                found.record_locks.add(path)
             if lock[1] == "LEASE" and key != "fd memfd":
                 found.leases.append(path)
             if lock[1] == "LEASE" and lock[2:4] != ["ACTIVE", "READ"]:

@@ -100,6 +100,8 @@ class Findings(msgspec.Struct):
     attached: set[str] = set()  # System V segments that its processes have attached
     own_sysv: tuple[int, int, int] = (0, 0, 0)  # a pod's segments, queues, semaphore sets; only its PID 1 can count
     locks: list[Holding] = []  # files of which it holds locks
+    record_locks: set[str] = set()  # the paths of those with a lock of fcntl()
+    written_mappings: list[Holding] = []  # of files with a name, shared
     leases: list[str] = []  # the paths of those with a lease
     databases: list[str] = []  # of SQLite, open for writing
     highest_pid: int = 0  # in the job's PID namespace

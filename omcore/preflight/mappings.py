@@ -115,6 +115,8 @@ class Mappings:
             return "nameless"
         if not path.startswith(("/dev/", "/memfd:")):
             old = self._files.get(key)
+            if one.shared and changes:
+                found.written_mappings.append(Holding(who, path))
             self._files[key] = (pid, path, "x" in one.permissions or (old is not None and old[2]))
         return "file"
 

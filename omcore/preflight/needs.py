@@ -38,6 +38,7 @@ from omcore.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, cr
 from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.inventory import DEPUTY
 from omcore.preflight.job_facts import ComparedFile, Findings, OpenFile
+from omcore.preflight.meetings import Meeting, meetings_of
 from omcore.preflight.obstacles import ON_REQUEST
 from omcore.preflight.priorities import Asked, NeededLimit
 from omcore.preflight.processors import ProcessorUse
@@ -106,6 +107,7 @@ class Needs(msgspec.Struct, frozen=True):
     shared: tuple[tuple[str, str], ...] = ()  # some files in /tmp and /var/tmp that others write to, with the writer
     deleted: tuple[str, ...] = ()  # a deleted file that it has open, for each place like /tmp
     leased: tuple[str, ...] = ()  # some of the files on which it has a lease
+    meetings: tuple[Meeting, ...] = ()
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -135,6 +137,8 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
     room = ENCODED_LIMIT_BYTES - _MACHINE_BYTES - sum(len(os.fsencode(path)) + 8 for path in directories)
     compared = changed_numbers.samples(findings.compared)
     room -= sum(len(os.fsencode(file.path)) + _FILE_OVERHEAD_BYTES for file in compared)
+    meetings = meetings_of(findings)
+    room -= sum(len(one.path.encode()) + len(one.owner.encode()) + _FILE_OVERHEAD_BYTES for one in meetings)
     files: list[NeededFile] = []
     for need in order[:_MOST_FILES]:
         room -= len(os.fsencode(need.path + need.target)) + _FILE_OVERHEAD_BYTES
@@ -168,6 +172,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         shared=tuple((clean(one.thing, 200), clean(one.owner, 64)) for one in findings.shared_temporary[:_SHOWN]),
         deleted=_one_in_each_place(file.path for file in findings.files if file.deleted),
         leased=tuple(dict.fromkeys(clean(path, 200) for path in findings.leases))[:_SHOWN],
+        meetings=meetings,
     )
 
 

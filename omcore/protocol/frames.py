@@ -61,6 +61,7 @@ K_SIGNAL = 5  # SIGNAL, and perhaps two bytes: the signal for the other process 
 K_RESIZE = 6  # SIZE
 K_CLOSE = 7  # OUT; the offset means nothing
 K_PIECE = 8  # a piece of `pieces.py`; in both directions
+K_STAYS_AWAY = 9  # a packed `home_needs.HomeAnswer`
 # shim -> engine
 K_STATE = 16  # packed state; the first frame of a connection
 K_REPLY = 17  # packed {"id", "ok", "text", "hint", "log", "state", ...}
@@ -78,6 +79,7 @@ K_TASK_DONE = 40  # packed {"task", "status", "out", "err", "use"}: see `omcore/
 K_BUG = 41  # the text of a traceback
 K_AWAITED = 42  # text: the programs in the background for which a task waits after its shell has ended
 K_UNPROTECTED = 45  # text: which of the job's changes to files a restart could not undo
+K_NEEDS_HOME = 46  # a packed `home_needs.HomeQuestion`; no payload: no call is held any more
 K_OUTPUT_WAITS = 43  # one byte: whether the job, or its end, waits until the home takes output
 
 SERIES_S = 3.0

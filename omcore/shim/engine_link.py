@@ -8,6 +8,7 @@ from typing import Any
 from omcore.common import bulk
 from omcore.host.processor.past_processors import History
 from omcore.protocol import frames, records
+from omcore.protocol.home_needs import HomeQuestion
 from omcore.shim import answers
 from omcore.shim.job_input import Input
 from omcore.shim.stdio import Relay
@@ -52,6 +53,8 @@ class EngineConnection:
         self.remains = ""  # why a second run that has ended is not done
         self.use: answers.UseCount | None = None  # of the job that has ended
         self.unprotected = self._told_unprotected = ""
+        self.question: HomeQuestion | None = None
+        self._told_question: HomeQuestion | None = None
 
     def read(self) -> bytes:
         """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""
@@ -76,7 +79,7 @@ class EngineConnection:
         """Queue the pod's state again, because the job has another root, or has left daemons."""
         if self.ready:
             self._waiting += frames.frame(frames.K_STATE, records.pack(state))
-            self._told_waits = False
+            self._told_waits, self._told_question = False, None
 
     def tell_bug(self, traceback: str) -> None:
         """Queue a traceback for the engine's log."""
@@ -157,6 +160,9 @@ class EngineConnection:
         if self.unprotected != self._told_unprotected:
             self._told_unprotected = self.unprotected
             self._waiting += frames.frame(frames.K_UNPROTECTED, os.fsencode(self.unprotected))
+        if self.question != self._told_question:
+            self._told_question = self.question
+            self._waiting += frames.frame(frames.K_NEEDS_HOME, records.pack(self.question) if self.question else b"")
         if self.family != self._told_family:
             self._told_family = self.family
             self._waiting += frames.frame(frames.K_FAMILY, frames.pack(list(self.family)))

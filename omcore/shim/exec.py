@@ -27,7 +27,8 @@ CRIU_ENVIRONMENT = {
     "LC_ALL": "C",
     "GNUTLS_NO_IMPLICIT_INIT": "1",  # saves a quarter of CRIU's start; its TLS is never used
 }
-_SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
+_SIGTRAP, _SIGPIPE, _SIGSTOP, _SIGXFSZ = 5, 13, 19, 25
+_TRACE_ME = StartStep("setup", "", [("ptrace", 0, 0, 0, 0)])
 _TRACE_EXEC = 0x10
 _ENOEXEC, _EINVAL = 8, 22
 
@@ -70,9 +71,12 @@ class Starter:
         except OSError as error:
             return 0, error.errno or 0, "script", str(error.filename or "")
         steps = self._steps.of(run, relay)
-        if self._vfork and not stopped:
+        if self._vfork and not (stopped and _SIGTRAP in run.blocked):
             words, variables = [*map(os.fsencode, run.command)], [*map(b"=".join, run.environment.items())]
-            if pid := self._vfork.start(steps, likely_path(run.command[0], run), words, variables, run.blocked):
+            path, taken = likely_path(run.command[0], run), [*steps, _TRACE_ME] if stopped else steps
+            if pid := self._vfork.start(taken, path, words, variables, run.blocked):
+                if stopped:
+                    _stop_at_trap(pid)
                 return pid, 0, "", ""
         return _fork(run, steps, stopped)
 
@@ -105,6 +109,16 @@ def _stop_after_exec(pid: int) -> None:
             ptrace.let_on(pid, status)
     except ptrace.SeizeError:
         return  # it has ended, and has written why
+    os.kill(pid, _SIGSTOP)
+    ptrace.let_go(pid)
+
+
+def _stop_at_trap(pid: int) -> None:
+    """Leave a child stopped that has executed its program under PTRACE_TRACEME, and so gets SIGTRAP first."""
+    try:
+        ptrace.stop_of(pid)
+    except ptrace.SeizeError:
+        return  # it was killed
     os.kill(pid, _SIGSTOP)
     ptrace.let_go(pid)
 

@@ -110,6 +110,13 @@ class HomeRoot:
         standing = view_calls.ask(self.view, view_calls.AskStanding(self._grant), _ANSWER_S)[0].standing
         return held_locks.place(standing.locks, pids)[0]
 
+    def is_own_file(self, device: str, inode: int) -> bool:
+        """Return whether the job has created an open file here, and holds no lock of fcntl() on it."""
+        try:
+            return view_calls.ask(self.view, view_calls.AskOwnFile(self._grant, device, inode), _ANSWER_S)[0].is_own
+        except OSError:
+            return False  # at home, the mapping is right in any case
+
     def refuse_locks(self, pids: list[int]) -> None:
         """Raise `Refused` if home holds a lock for one of these processes."""
         for lock in self.locks_of(pids):

@@ -21,6 +21,7 @@ from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.processor.kind import kind_of
 from omcore.protocol import frames, records
+from omcore.protocol.home_needs import HomeAnswer
 from omcore.shim.engine_link import call_in
 from omcore.shim.inherited.channels import Channels
 from omcore.shim.input_demand import InputDemand, KeysDemand
@@ -88,6 +89,8 @@ class Loop:
         if self._pause.until:
             self._stay_paused()
         due = self._tend_running_job() if job.phase == "running" else []
+        if job.phase == "ended" and job.tracer.traced:  # its daemons
+            due.append(self._attempt(job.tracer.tick))
         due.append(self._attempt(self._look_at_channels))
         due.append(self._attempt(self._look_at_redirections))
         due.append(self._attempt(self._look_at_keyboard))
@@ -136,10 +139,11 @@ class Loop:
             due.append(self._attempt(lambda: self._demand.look(relay)))
             due.append(self._attempt(lambda: self._keys_demand.look(relay)))
             due.append(self._attempt(job.tracer.tick, job.abort_for))
+            due.append(self._attempt(job.tracer.home.tick) if job.tracer.home else None)
             due.append(self._attempt(job.tracer.trapped.report_usage) if job.tracer.trapped else None)
-            if files := job.tracer.deputy_files:
+            if files := job.calls.deputy_files:
                 due.append(self._attempt(lambda: files.look(self._piece_sender()), job.abort_for))
-            due.append(self._attempt(job.tracer.recorder.tick) if job.tracer.recorder else None)
+            due.append(self._attempt(job.calls.recorder.tick) if job.calls.recorder else None)
             due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
         return due
 
@@ -207,6 +211,8 @@ class Loop:
             if job.phase == "ended":
                 return seeks.let_pass, None
             return lambda: seeks.serve() if job.phase == "running" else None, None
+        if fd in pod.parts.holds.lines:
+            return lambda: pod.parts.holds.serve(fd), None
         if fd == rounds.fd and job.phase == "running":
             return lambda: rounds.serve(job.own_time, job.root), lambda _: rounds.end()
         if fd == pod.files.watch.fd:
@@ -262,6 +268,7 @@ class Loop:
         wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
         if job.family.fd >= 0:
             wanted[job.family.fd] = select.POLLIN
+        wanted |= dict.fromkeys(pod.parts.holds.lines, select.POLLIN)
         if job.tracer.trap:
             wanted[job.tracer.trap.ready.fileno()] = select.POLLIN
         if (seeks := pod.recording.seeks) and (job.phase == "ended" or (job.phase == "running" and seeks.takes_calls)):
@@ -313,7 +320,8 @@ class Loop:
                 root_end = job.leftovers.root_end(job.relay if job.phase == "running" else None)
                 self._engine.link.family = (*job.family.report(job.leftovers.killed), root_end)
                 self._engine.link.awaited, self._engine.link.shut_down = job.leftovers.awaited, job.shut_down
-                self._engine.link.unprotected = job.tracer.recorder.unprotected if job.tracer.recorder else ""
+                self._engine.link.unprotected = job.calls.recorder.unprotected if job.calls.recorder else ""
+                self._engine.link.question = job.tracer.home.question if job.tracer.home else None
                 self._engine.link.remains = self._pod.recording.verdict()
                 self._engine.link.use = job.use.report()
                 quiet = job.phase in ("restored", "restoring") or series.is_open
@@ -423,6 +431,8 @@ class Loop:
             relay.input.accept(offset, payload[frames.IN.size :])
             if self._job.phase == "running" and relay.input.queue:
                 relay.input.write()
+        elif kind == frames.K_STAYS_AWAY:
+            self._job.stay_away(records.unpack(payload, HomeAnswer))
         elif kind == frames.K_IN_EOF:
             relay.input.end(*frames.IN.unpack(payload))
         elif kind == frames.K_SIGNAL:

@@ -84,6 +84,7 @@ class Hardening(msgspec.Struct, eq=False):
     apart: list[str] = []  # the temporary directories that are private to the pod
     old_libraries: OldLibraries = OldLibraries([])
     own_net: bool = False
+    away: bool = False  # this node is not the job's home
     tap: int = -1  # the tap device of a `--net home` job
     confirmed: list[str] = []  # the safeguards of the pod's configuration
 
@@ -182,6 +183,7 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
         config.apart,
         old_libraries=files.old,
         own_net=bool(own_net),
+        away=config.away,
         tap=link,
         confirmed=config.confirmed,
     )

@@ -53,10 +53,11 @@ def send_off(
     watch: PathWatch,
     history: str,
     shared: SharedWithJob | None,
+    shim: int = -1,
 ) -> int:
     """Fork a process that saves the part at `root`, serving the engine's calls on the socket `line`; return its PID.
 
-    `shared`: what a worker shares with its job; None for other parts.
+    `shared`: what a worker shares with its job; None for other parts.  `shim`: as in `ParentHold`.
     """
     child = -1
     try:
@@ -65,13 +66,17 @@ def send_off(
         if child:
             os.close(line)
             watch.close()
+            if shim >= 0:
+                os.close(shim)
     if child:
         return child
     try:
         view = [hardening.home.view] if hardening.home else []
-        pod_processes.keep_only(line, host.root, watch.fd, *view, *(shared.descriptors() if shared else ()))
+        pod_processes.keep_only(line, shim, host.root, watch.fd, *view, *(shared.descriptors() if shared else ()))
         syscalls.set_name(_NAME.encode())
-        Departure(root, host, hardening, usual, watch=watch, history=history, shared=shared).serve(line)
+        departure = Departure(root, host, hardening, usual, watch=watch, history=history, shared=shared)
+        departure.tree.shim = shim
+        departure.serve(line)
     finally:
         os._exit(0)
 

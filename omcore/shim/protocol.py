@@ -154,6 +154,7 @@ class JobStart(msgspec.Struct, frozen=True, kw_only=True):
     umask: int = 0o022
     limits: Sequence[tuple[int, int, int]] = ()
     first: int = 0  # its PID in the pod; 0: the next free one
+    outer_pid: int = 0  # takes the place of that for the root alone, and is the shim's outside the pod
     task: int = 0
     batch: bool = False
     programs: Sequence[str] = ()

@@ -21,6 +21,17 @@ PROBE = (1 << 63) - 0x6F6D76
 """A test for a lock on just this byte finds one from the view's number for the open file to the `owner_mark`."""
 
 
+MOUNT_NAME = "omview-home"
+"""The source of a view's mounts in a mount table."""
+NOTICED_ERROR = errno.ERESTART
+NOTICED_SIGNAL = struct.pack("3i12x8s", 19, 0, -1, b"omview")  # SIGSTOP, SI_QUEUE and a value
+"""How a view ends a call for `trapped/noticed_calls.py`, and the start of the siginfo that it sends for that."""
+
+
+UNTRAPPED_ADDRESSES = range(53, 60)
+"""The lengths that the address of CRIU's socket can have.  No filter of ours may trap a connect() with one of them."""
+
+
 def owner_mark(owner: int) -> int:
     """Return the kernel's random number for the owner of locks as an offset between all handles and `PROBE`."""
     return 1 << 62 | owner >> 3
@@ -67,6 +78,14 @@ class AskStanding(msgspec.Struct, frozen=True, tag=True):
     grant: str
 
 
+class AskOwnFile(msgspec.Struct, frozen=True, tag=True):
+    """Asks whether the job has created an open file on this node, and holds no lock of fcntl() on it."""
+
+    grant: str
+    device: str  # as mount tables show it
+    inode: int
+
+
 class Prefetch(msgspec.Struct, frozen=True, tag=True):
     """Brings these files into the cache.  The paths are absolute and pass no symbolic link."""
 
@@ -96,7 +115,7 @@ class Abandon(msgspec.Struct, frozen=True, tag=True):
     grant: str
 
 
-ViewCall = Admit | Attach | Begin | Barrier | AskStanding | Prefetch | OfferLocks | SettleLocks | Abandon
+ViewCall = Admit | Attach | Begin | Barrier | AskStanding | AskOwnFile | Prefetch | OfferLocks | SettleLocks | Abandon
 
 
 class HeldLock(msgspec.Struct, frozen=True):
@@ -142,6 +161,7 @@ class Reply(msgspec.Struct, frozen=True):
     text: str = ""
     standing: Standing = Standing()
     counts: Counts = Counts()
+    is_own: bool = False  # answers `AskOwnFile`
 
 
 def send(fd: int, message: object, descriptors: list[int]) -> None:

@@ -40,6 +40,7 @@ from omcore.types.jobs import (
     StoppedView,
 )
 from omcore.types.moves import (
+    BY_HOME,
     BY_PROCESSOR,
     BY_SHARING,
     COPY_AHEAD,
@@ -91,6 +92,7 @@ from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
 from omcore.types.use import Life
 
 __all__ = [
+    "BY_HOME",
     "BY_PROCESSOR",
     "BY_SHARING",
     "SHARE_MEMORY",

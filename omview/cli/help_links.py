@@ -19,6 +19,7 @@ CODES = {
     "parts": "fuse_missing jobserver input_shared output_turns network_shared tty_keys",
     "placement-rules": "locked",
     "processors": "cpu bits32 traced_job",
+    "before-a-job-leaves": "watch_away directory_lock",
     "the-checks": "arch page_size criu_old",
     "ubuntu-and-yama": "yama",
     "what-does-not-come-along": "unknown device loss",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from omcore.types import BY_PROCESSOR, BY_SHARING, ClusterView, MoveView
+from omcore.types import BY_HOME, BY_PROCESSOR, BY_SHARING, ClusterView, MoveView
 from omview import format as fmt
 from omview.model.cluster import node_name
 from omview.model.decisions import RESULTS, LogEntry, folded, move_of
@@ -19,6 +19,7 @@ _ASKED = {
     "queue": "by the queue, to make room",
     "owner": "because the node's owner came back",
     "suspension": "so that the job could be suspended",
+    BY_HOME: "because the job needed its home",
     BY_PROCESSOR: "because the job needed an instruction that its node lacked",
     BY_SHARING: "because the worker needed its job's node",
 }

@@ -195,14 +195,14 @@ def test_a_lock_that_only_a_mapping_keeps_is_not_left_behind(hosts):
 
 
 @pytest.mark.long
-def test_a_lock_on_a_directory_keeps_a_job_at_home_and_stops_one_that_is_away(hosts):
+def test_a_lock_on_a_directory_keeps_a_job_at_home_and_brings_back_one_that_is_away(hosts):
     job = Job(hosts, "directory")
     job.do(lock := "a = os.open('.', os.O_RDONLY); flock(a, LOCK_EX)")
     job.stays("node2", "has locked the directory")
     job.do("os.close(a)")
     job.move("node2")
-    job.process.communicate(f"{lock}\nwhile True: os.close(opened('file'))\n".encode(), timeout=30)
-    assert job.process.returncode
+    job.do(lock, "assert socket.gethostname() == 'node1'")
+    job.end()
 
 
 @pytest.mark.long

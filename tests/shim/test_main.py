@@ -113,7 +113,7 @@ def test_a_parts_signals_to_its_parent_are_collected(rig, shim):
         lambda pod, fd: (pod.dumper.rounds, {"fd": fd}, pod.dumper.rounds, "serve"),
         lambda pod, fd: (pod.files.watch, {"fd": fd}, pod.files.watch, "hear"),
         lambda pod, fd: (pod.dumper.criu_calls, {"fd": fd}, pod.dumper.criu_calls, "serve"),
-        lambda pod, fd: (pod.job.tracer, {"recorder": idle_recorder(fd)}, pod.job.tracer, "serve"),
+        lambda pod, fd: (pod.job.calls, idle_trap(fd), pod.job.tracer, "serve"),
     ],
     ids=["rounds", "watch", "criu", "trap"],
 )
@@ -130,5 +130,6 @@ def test_a_helper_gets_what_comes_on_its_descriptor(rig, shim, place):
     assert got == [b"news"]
 
 
-def idle_recorder(fd):
-    return SimpleNamespace(ready=SimpleNamespace(fileno=lambda: fd), tick=lambda: None, unprotected="", is_busy=False)
+def idle_trap(fd):
+    recorder = SimpleNamespace(tick=lambda: None, unprotected="", is_busy=False)
+    return {"ready": SimpleNamespace(fileno=lambda: fd), "recorder": recorder}

@@ -12,7 +12,7 @@ section that applies."""
 SUBJECTS = {
     "Starting programs": "job-rules queue-rules",
     "Moving them": "move-rules losses large-jobs copy-ahead adoption processors",
-    "What a job uses": "file-rules nfs connections",
+    "What a job uses": "file-rules returns nfs connections",
     "Using all nodes": "balancing parts workers shared-memory",
     "Interruptions": "saved-jobs checkpoints shutdowns failures",
 }

@@ -91,13 +91,20 @@ class CurrentMounts:
     def __init__(self) -> None:
         self._changes = select.poll()
         self._changes.register(procfs.open_mounts(), select.POLLPRI)
-        self._mounts = NetworkMounts()
+        self._table = procfs.mounts()
+        self._mounts = NetworkMounts(self._table)
 
     def now(self) -> NetworkMounts:
         """Return the network mounts of this moment."""
-        if self._changes.poll(0):
-            self._mounts = NetworkMounts()
+        self.table()
         return self._mounts
+
+    def table(self) -> list[procfs.Mount]:
+        """Return all mounts of this moment."""
+        if self._changes.poll(0):
+            self._table = procfs.mounts()
+            self._mounts = NetworkMounts(self._table)
+        return self._table
 
 
 def refresh(paths: Iterable[str]) -> None:

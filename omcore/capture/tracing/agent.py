@@ -18,7 +18,8 @@ from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 
 OWN_CALL = 0x6F6D7661
-"""The sixth argument of an injected flock().  The job's filter lets that pass, for the shim could not answer it."""
+"""The upper half of the fifth argument of an injected call.  A filter that notifies the shim lets such a call pass."""
+_MAY_BE_TRAPPED = ("flock", "connect", "mmap", "lseek", "openat", "seccomp")  # none of these reads that half
 _PAGE = 4096
 _SEQUENCE_AT = 8  # of rseq_cs in struct rseq
 _ERRORS = 2**64 - 4095
@@ -119,8 +120,9 @@ class Agent:
     def call(self, name: str, *arguments: int) -> int:
         """Run one system call in the process and return its result; raises SeizeError if it fails."""
         tid, machine = self._tid, self._machine
-        if name == "flock":
-            arguments += (0, 0, 0, OWN_CALL)
+        if name in _MAY_BE_TRAPPED:
+            padded = (*arguments, 0, 0, 0, 0)
+            arguments = (*padded[:4], padded[4] & 0xFFFFFFFF | OWN_CALL << 32, *arguments[5:])
         ptrace.set_registers(tid, machine.calling(self._before, self._at, name, *arguments))
         if "asked" not in machine.places:
             ptrace.no_restart(tid)

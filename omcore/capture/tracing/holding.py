@@ -2,17 +2,50 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Protocol
 
 from omcore.capture import pod_processes
+from omcore.capture.clocks import Clock
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent
+from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.thread_hold import STOPS_S
 
 _PAUSE_S = 0.0001
+
+
+Pids = Callable[[], Iterable[int]]
+HoldOf = Callable[[Pids], contextlib.AbstractContextManager[dict[int, int]]]
+"""Holds at least these running processes, as `for_a_moment` does."""
+
+
+class Holder(Protocol):
+    """A `ThreadHold`, or the pod's tracer."""
+
+    threads: dict[int, int]
+
+    def take(self, pids: Pids) -> None: ...
+    def release(self) -> None: ...
+
+
+@contextlib.contextmanager
+def for_a_moment(holder: Holder, pids: Pids, clock: Clock) -> Iterator[dict[int, int]]:
+    """Hold running processes without a trace, and yield the process of each held thread.  Raises SeizeError."""
+    waits = Waits(pids(), clock)
+    try:
+        holder.take(pids)
+        waits.confirm()
+        yield holder.threads
+    finally:
+        try:
+            stops.all_wait_on(holder.threads, waits)
+        finally:
+            holder.release()
 
 
 def have_it_call(thread: int, name: str, *arguments: int) -> int:

@@ -142,7 +142,7 @@ def forget(
                     arrive(thread, until)
                     wait_on(thread, waits)
                     if told and thread == pid:
-                        _drop_stop_report(thread, asleep, news)
+                        drop_stop_report(thread, asleep, news)
                 finally:
                     ptrace.let_go(thread)
             except ptrace.SeizeError, OSError:
@@ -154,7 +154,7 @@ def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_cal
     """Remove the traces of our SIGSTOP and SIGCONT from a held thread; raises SeizeError if it has ended."""
     wait_on(thread, waits)
     if thread == pid:
-        _drop_stop_report(pid, asleep, news)
+        drop_stop_report(pid, asleep, news)
         if origin(pid, SIGCONT) == (0, os.getpid()):
             drop_signal(pid, SIGCONT)
 
@@ -215,7 +215,7 @@ def all_wait_on(threads: Iterable[int], waits: interrupted_calls.Waits) -> None:
             continue  # it was killed
 
 
-def _drop_stop_report(pid: int, asleep: list[int], news: ChildNews) -> None:
+def drop_stop_report(pid: int, asleep: list[int], news: ChildNews) -> None:
     """Drop the SIGCHLD that reports a stopped child, unless the user stopped that child."""
     code, child = origin(pid, SIGCHLD)
     if code == _STOPPED and child not in asleep:

@@ -59,6 +59,7 @@ from omcore.moves.driver.parked_images import ParkedImages
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.resolve import Resolver
+from omcore.moves.driver.returns import Returns
 from omcore.moves.driver.reverse_connections import ReverseConnections
 from omcore.moves.driver.scratch_home import ScratchHome
 from omcore.moves.driver.stopped_copies import StoppedCopies
@@ -71,6 +72,7 @@ from omcore.pods.control import guest_limits
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.messages import (
     AskOwner,
+    NeedsHome,
     NotOwner,
     Owner,
     PieceOut,
@@ -160,6 +162,7 @@ class JobManager:
         self.queue = Queue(
             jobs, self.job_settings, self.starting, self.suspensions, self.migrator, self.home_files.disks
         )
+        self._returns = Returns(jobs, self.job_settings, self.migrator, self.queue.task_returned)
         self.leases = HomeLeases(jobs, self.recovery.why_no_restart)
         self.witness = Witness(context)
         self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.judge_old_copy)
@@ -313,6 +316,7 @@ class JobManager:
             lambda: self.job_settings.tick(now, resting),
             self.networks.tick,
             lambda: self._stranded.tick(now),
+            lambda: self._returns.tick(now),
             lambda: self.preflight.tick(now),
             lambda: self.recovery.tick(now),
             lambda: self.memory_guard.tick(now),
@@ -401,6 +405,9 @@ class JobManager:
         elif isinstance(message, Stranded):
             if home is not None:
                 self._stranded.heard(home, sender, message)
+        elif isinstance(message, NeedsHome):
+            if home is not None:
+                self._returns.heard(home, sender, message)
         elif isinstance(message, FROM_RUNNER):
             if home is not None:
                 self._to_home(home, sender, message)

@@ -24,6 +24,8 @@ LOCK_WAIT_S = 0.05
 MOST_COPIED = 16 << 20
 """So many bytes of a `Copy` keep a lane only for a moment."""
 FENCED = errno.EKEYREVOKED
+SAME_BYTES = errno.EBADE
+"""The error of a `Write` with `before`: another machine has changed bytes that it changes too."""
 GONE, ATTRIBUTES, CONTENT = range(3)
 NOT_LENT = -1
 """As the kind of an entry: the name may have changed already."""
@@ -323,6 +325,7 @@ class Write(Change, frozen=True):
     offset: Number | None
     data: Data
     before: Data | None = None
+    again: bool = False  # an earlier server may have written it
 
 
 class Allocate(Change, frozen=True):
@@ -377,6 +380,7 @@ class Answer(Message, frozen=True, tag=True):
     needs_barrier: bool = False  # with a lock: its last holder's changes on other volumes may not be recalled yet
     erased: Erased | None = None  # in the answer to `Hello`
     incarnation: bytes = b""  # there too: it changes when home's runtime directory is lost, as in a power cut
+    existed: bool = False  # with `Create`: it has opened a file that was there
 
 
 class Recall(Message, frozen=True, tag=True):

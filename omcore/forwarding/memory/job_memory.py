@@ -8,17 +8,14 @@ import time
 from collections.abc import Callable
 
 from omcore.capture import pod_processes
-from omcore.capture.clocks import Clock
 from omcore.capture.temp_files.home_search import PAGED
-from omcore.capture.tracing import stops
-from omcore.capture.tracing.interrupted_calls import Waits
+from omcore.capture.tracing.holding import HoldOf
 from omcore.forwarding.holdings import SERVER
 from omcore.forwarding.memory import keeper, pager, real_files, regions, worker_memory
 from omcore.forwarding.memory.regions import Region
 from omcore.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, remap
 from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
-from omcore.host.linux.thread_hold import ThreadHold
 from omcore.protocol import frames, records
 
 LOST = "some of its shared memory was lost with a worker, that worker's node, or one of omview's processes"
@@ -64,7 +61,7 @@ class JobMemory:
 
     # -- the beginning
 
-    def admit(self, tree: list[int], clock: Clock) -> int:
+    def admit(self, tree: list[int], held: HoldOf) -> int:
         """Serve the shared memory of a departing worker through FUSE; raises OSError, ValueError or SeizeError.
 
         Returns the socket on which its deputy requests blocks.
@@ -76,7 +73,7 @@ class JobMemory:
                 raise ValueError("a worker that has returned to the job may use that memory too")
             if len(self._files) + len(fresh) > regions.MOST:
                 raise ValueError(f"it has more than {regions.MOST} regions")
-            self._hold_and_page(fresh, clock)
+            self._hold_and_page(fresh, held)
         if not self.paged:
             raise ValueError("it has just released that memory")
         ours, theirs = syscalls.socketpair(packets=True)
@@ -84,18 +81,15 @@ class JobMemory:
             self.ask(keeper.WORKER, ours)
         return theirs
 
-    def _hold_and_page(self, fresh: set[Region], clock: Clock) -> None:
+    def _hold_and_page(self, fresh: set[Region], held: HoldOf) -> None:
         def users() -> list[int]:
             found = regions.users(pod_processes.pids())
             return sorted({pid for which in fresh for pid in found.get(which, ())})
 
-        waits = Waits(users(), clock)
-        with ThreadHold() as hold:
+        with held(users) as threads:
             try:
-                hold.take(users)
-                waits.confirm()
                 passing, pids = real_files.passes_descriptors(pod_processes.pids()), users()
-                if passing or not set(pids) <= set(hold.threads.values()):
+                if passing or not set(pids) <= set(threads.values()):
                     raise ValueError("its job is passing descriptors")
                 for pid, text in regions.obstacles(fresh, pids):
                     raise ValueError(f"process {pid} {text}")
@@ -103,8 +97,6 @@ class JobMemory:
             except HalfDone as error:
                 os.kill(-1, 9)  # before they are released
                 raise MemoryLost(f"its shared memory could not be replaced ({error})") from error
-            finally:
-                stops.all_wait_on(hold.threads, waits)
 
     def _page(self, fresh: set[Region], pids: list[int]) -> None:
         first, paths = len(self._files), {}

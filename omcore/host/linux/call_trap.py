@@ -8,6 +8,7 @@ import fcntl
 import os
 import select
 import struct
+from typing import Protocol
 
 from omcore.common.libc import checked, libc
 from omcore.host.linux import seccomp
@@ -23,6 +24,8 @@ _READS_BELOW_A_DESCRIPTOR = [
     for flags in (os.O_RDONLY, os.O_PATH)
 ]
 _RECEIVE, _SEND, _ADD_FD, _CONTINUE = 0xC0502100, 0xC0182101, 0x40182103, 1
+RESTART = 512
+"""ERESTARTSYS as an answer: the handler of the caller's pending signal decides between EINTR and a new call."""
 _NOTICE = struct.Struct("=QI4xI12x6Q")
 
 
@@ -46,6 +49,17 @@ def install(request: int, lookups: bool, capget: bool = False, detach: bool = Fa
     stored = ctypes.create_string_buffer(code)
     program, flags = seccomp.program(code, ctypes.addressof(stored)), seccomp.LISTENER | seccomp.KEEP_SPECULATION
     return checked(libc.syscall(_NUMBERS["seccomp"], seccomp.SET_FILTER, flags, program), "seccomp")
+
+
+class OpenCall(Protocol):
+    """A call of the thread `pid` that waits until it is finished, like a `TrappedCall`."""
+
+    pid: int
+    number: int
+    arguments: list[int]
+
+    def answer(self, result: int) -> None: ...
+    def finish(self) -> None: ...
 
 
 class TrappedCall:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import os
 import struct
 from collections.abc import Iterator
 
@@ -46,6 +47,12 @@ class Statx(Attributes, frozen=True):
     mount: int
     birth: int
     automounts: bool
+
+    @property
+    def device(self) -> int:
+        """The device of `identity` as `st_dev` has it."""
+        major, minor = struct.unpack("=II", struct.pack("=Q", self.identity[0]))
+        return os.makedev(major, minor)
 
 
 def status(fd: int, name: bytes = b"", cached: bool = False) -> Statx:

@@ -51,6 +51,14 @@ def bits(argument: int, wanted: int, unwanted: int = 0) -> Test:
     return Test(argument, wanted | unwanted, wanted, wanted)
 
 
+def holds(condition: Condition, arguments: list[int]) -> bool:
+    """Return what a filter with this condition decides about a call with these arguments."""
+    return any(
+        all(test.lowest <= arguments[test.argument] & test.mask <= test.highest for test in tests)
+        for tests in condition
+    )
+
+
 def for_any_machine(action: int, rows: dict[int, Condition]) -> bytes:
     """Return a filter that applies `action` to the calls with these numbers, whichever machine they are of."""
     return b"".join((*_rules(rows, action), _return(_ALLOW)))
@@ -69,6 +77,12 @@ def for_x86_64_and_unknown(
     for numbers in known:
         steps += _step(_IF_AT_LEAST, numbers.start, no=2), _step(_IF_AT_LEAST, numbers.stop, yes=1), _return(_ALLOW)
     return b"".join((*steps, _step(_IF_EQUAL, _NO_CALL, no=1), _return(_ALLOW), _return(action)))
+
+
+def unless_marked(argument: int, mark: int, code: bytes) -> bytes:
+    """Return a filter like `code` that allows each call with this value in the upper half of an argument."""
+    upper_half = _ARGUMENTS_AT + 8 * argument + 4
+    return b"".join((_step(_LOAD, upper_half), _step(_IF_EQUAL, mark, no=1), _return(_ALLOW), code))
 
 
 def program(code: bytes, address: int) -> bytes:

@@ -82,6 +82,12 @@ def signal_thread(pid: int, thread: int, number: int) -> None:
     checked(libc.syscall(NATIVE.get("tgkill", NO_SUCH_CALL), pid, thread, number))
 
 
+def queue_signal(pid: int, thread: int, info: bytes) -> None:
+    """Send one thread of a process the signal whose siginfo begins with these bytes."""
+    (number,) = struct.unpack_from("i", info)
+    checked(libc.syscall(NATIVE["rt_tgsigqueueinfo"], pid, thread, number, info.ljust(128, b"\0")))
+
+
 def close_range(low: int, high: int) -> None:
     """Close the descriptors from `low` to below `high`.  On Pythons of conda and uv, os.closerange tries each one."""
     if (

@@ -41,6 +41,7 @@ from omcore.pods.control.events import (
     Continued,
     Ended,
     Gone,
+    HoldsCall,
     MissesInstruction,
     Output,
     OutputEof,
@@ -181,7 +182,7 @@ class LocalCopy:
         try:
             spec, history = processors.prepared(self._context, spec)
             async with self._starting:
-                pid = await pod.start(spec, first_pid(), history)
+                pid = await pod.start(spec, first_pid(), history, at_home=home == self._context.me)
         except OmError as error:
             if error.code != MAY_HAVE_STARTED:
                 self.beginning, self.machine.record = True, None  # first, or its home would be told of an end
@@ -554,6 +555,8 @@ class LocalCopy:
                 self.streams.say_runner()
             case MissesInstruction():
                 self.streams.say_stranded()
+            case HoldsCall():
+                self.streams.say_needs_home()
             case Stopped():
                 self.streams.report_stop(event.signum)
             case Continued():

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import stat
 from collections.abc import Iterator
 
 from omcore.capture import pod_processes
@@ -86,9 +85,6 @@ def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:
     with contextlib.ExitStack() as opened:
         files = []
         for pid, fd, link, words in _locks(root, table):
-            if stat.S_ISDIR(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
-                text = f"it has locked the directory {link}, which on another node would keep nobody out"
-                raise CheckpointFailed(text, "Try again when it has released the lock.")
             if words[1] == "LEASE":
                 raise CheckpointFailed(_LEASED.format(link), _GIVE_UP)
             if words[1] in ("FLOCK", "OFDLCK") and (ours := pod_processes.borrow(pid, fd)) >= 0:

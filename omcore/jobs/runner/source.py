@@ -22,7 +22,7 @@ from omcore.handoff.records import CopyState, Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
-from omcore.jobs.runner.frozen_check import Frozen, lost_numbers
+from omcore.jobs.runner.frozen_check import Frozen, losses_of, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.lock_gap import check_databases, check_transactions, deposit, has_served_file
@@ -30,6 +30,7 @@ from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod
 from omcore.preflight.findings import read_sockets
+from omcore.preflight.meetings import checks_on_leaving
 from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.messages import Progressed
 from omcore.shim.protocol import Scratch
@@ -323,6 +324,8 @@ class Source:
     async def _settle(self, move: Epoch, frozen: Frozen) -> None:
         """Have the destination check the frozen job's files, and tell home what the job loses."""
         copy, losses = self._copy, frozen.losses
+        if frozen.needs and copy.home() == self._context.me:  # nothing has trapped its calls since preflight
+            losses += losses_of(list(checks_on_leaving(frozen.needs.meetings, self._terms.table)), self._terms)
         if frozen.needs and copy.record and copy.record.peer and copy.freezes(move):
             losses += await lost_numbers(self._context, copy.record.peer, frozen.needs, self._apart, self._terms)
         if losses and copy.freezes(move) and (home := copy.home()) is not None:

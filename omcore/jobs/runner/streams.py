@@ -25,9 +25,11 @@ from omcore.pods.control.events import Output, OutputEof
 from omcore.pods.control.pod import Pod
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
+    NeedsHome,
     Owner,
     PieceIn,
     PieceOut,
+    StaysAway,
     Stranded,
     StreamAck,
     StreamClose,
@@ -221,6 +223,12 @@ class RunnerStreams:
         if record and pod and pod.stranded and pod.phase == "running":
             self._context.post(record.authority, Stranded(self._copy.id, pod.history))
 
+    def say_needs_home(self) -> None:
+        """Tell home if the job is held in front of a call that works only there."""
+        record, pod = self._copy.record, self._copy.pod
+        if record and pod and pod.home_question and pod.phase == "running":
+            self._context.post(record.authority, NeedsHome(self._copy.id, pod.home_question))
+
     def say_hello(self) -> None:
         """Report the stream offsets until home answers.  Needed when the copy, the engine or the home is new."""
         self._welcome = False
@@ -251,6 +259,8 @@ class RunnerStreams:
                 pass
             case PieceIn():
                 pod.answer_piece(message.data)
+            case StaysAway():
+                pod.stay_away(message.answer)
             case _ if self._copy.machine.state is not CopyState.RUNNING and not self._copies_ahead():
                 pass  # taken only while it runs: home sends it again to whoever runs the job then
             case StreamIn():
@@ -278,6 +288,7 @@ class RunnerStreams:
     def tick(self, now: float) -> None:
         """Once a second, resend what home has not acknowledged."""
         self.say_stranded()
+        self.say_needs_home()
         if not self._welcome or self._is_paused() != self._paused:
             self.say_runner(hello=True)
         elif (pod := self._copy.pod) and self.readings.is_due(pod, now) and not self._is_held():

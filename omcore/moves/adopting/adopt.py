@@ -49,6 +49,7 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.retry import PAUSE_S, with_looks
+from omcore.preflight.meetings import checks_on_leaving
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
 from omcore.preflight.survey import group_path, machine_spaces
@@ -186,10 +187,11 @@ class Adoptions:
         uid, ask = look.standing.uids[0], self._context.ask_for_user
         owner, cwd = Actor(uid, user_name(uid)), look.standing.cwd
         mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, kept=TEMPORARY)
-        answer, _ = await ask_with_places(
+        answer, table = await ask_with_places(
             self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
         )
         checks = (*answer.checks, *no_way_back(self._context, None, dest))
+        checks += tuple(checks_on_leaving(mover.needs.meetings, table)) if dest != self._context.me else ()
         fatal = first_obstacle(checks, unasked=terms.unasked, accept=terms.accept)
         if fatal is not None:
             raise Refused(

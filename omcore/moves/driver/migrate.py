@@ -416,8 +416,7 @@ class Migrator:
             raise _waits_for_files(home)
         if dest == home.runner:
             raise Refused(f"{name} already runs on {self._context.cluster.name(dest)}.")
-        if (locked := self._jobs.locker(home)) is not None:
-            raise Refused(f"{locked} is locked.", f"Unlock it first: omview unlock {locked}")
+        self._refuse_if_locked(home)
         if home.moving:
             raise Refused(f"{name} is moving already.", "Wait until that move has ended.")
         self._context.refuse_other_release(dest, home.runner)
@@ -429,6 +428,15 @@ class Migrator:
             raise Refused(f"{name} cannot move to {there}: {text}.", hint)
         for node in filter(self._is_lost, (dest, home.runner)):
             raise Refused(f"{self._context.cluster.name(node)} is lost: nothing can move to or from it.", _WAIT_FOR_IT)
+
+    def refuse_if_bound(self, home: HomeJob, dest: NodeId) -> None:
+        """Raise `Refused` if the job's user has forbidden its move to this node."""
+        self._refuse_if_locked(home)
+        self._settings.refuse_unwished(home, dest, by_itself=False)
+
+    def _refuse_if_locked(self, home: HomeJob) -> None:
+        if (locked := self._jobs.locker(home)) is not None:
+            raise Refused(f"{locked} is locked.", f"Unlock it first: omview unlock {locked}")
 
     def _is_lost(self, node: NodeId) -> bool:
         """Return whether a node was seen and is now lost.  One never seen may just be slow to connect."""

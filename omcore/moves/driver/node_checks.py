@@ -29,6 +29,7 @@ from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES
 from omcore.preflight.compatibility import way_back
 from omcore.preflight.file_numbers import changed_numbers
+from omcore.preflight.meetings import checks_on_leaving
 from omcore.preflight.needs import Needs, copied_databases, still
 from omcore.preflight.obstacles import first_obstacle
 from omcore.protocol.codec import pack, unpack
@@ -192,7 +193,10 @@ class NodeChecks:
         if files in BY_PLACES:  # else its user has asked for the node's files
             asked = set(self._context.config.own_paths)
             closed += tuple(drained_tmp.losses(copied, tuple(one for one in answer.apart or () if one not in asked)))
-        answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
+        leaves_home = route.source in (None, self._context.me) and route.dest != self._context.me
+        of_meetings = checks_on_leaving(mover.needs.meetings if leaves_home else (), table)
+        one_way = no_way_back(self._context, route.source, route.dest)
+        answer = replace(answer, checks=(*answer.checks, *of_meetings, *one_way))
         return NodeVerdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
     async def _mover(self, examined: Examined, route: Route) -> tuple[Mover, dict[str, str]]:

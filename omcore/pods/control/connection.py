@@ -19,6 +19,7 @@ from omcore.pods.control.events import (
     Continued,
     Ended,
     Gone,
+    HoldsCall,
     MissesInstruction,
     Output,
     OutputEof,
@@ -35,6 +36,7 @@ from omcore.pods.control.spawn import (
     outer_pid,
 )
 from omcore.protocol import frames, records
+from omcore.protocol.home_needs import HomeAnswer, HomeQuestion
 from omcore.protocol.messages.terminal import Family, PartStop, RootEnd
 from omcore.shim import answers
 from omcore.shim.answers import PodState
@@ -75,6 +77,7 @@ class PodConnection:
         self.lender = ""  # the job whose /tmp this worker has mounted
         self.history = ""  # of the job's processors
         self.stranded = False  # a thread is held at an instruction that this processor lacks
+        self.home_question: HomeQuestion | None = None  # about a call that is held
         self.awaited = ""  # the programs in the background of a task whose root has ended
         self.unprotected = ""  # which of the job's changes to files a restart could not undo
         self.output_waits = False  # the job, or its end, waits until its home takes output
@@ -136,7 +139,7 @@ class PodConnection:
                 self._learn(records.convert(answer["state"], PodState))
             self.link.replied(answer)
         elif kind == frames.K_STATE:
-            self.output_waits = False
+            self.output_waits, self.home_question = False, None
             self._learn(records.unpack(payload, PodState))
             if self.link.greeted() and self.stopped:
                 self._on_event(Stopped(self.stopped))
@@ -170,6 +173,9 @@ class PodConnection:
             self._learn_history(payload.decode())
             if self.stranded:
                 self._on_event(MissesInstruction())
+        elif kind == frames.K_NEEDS_HOME:
+            self.home_question = records.unpack(payload, HomeQuestion) if payload else None
+            self._on_event(HoldsCall())
         elif kind == frames.K_AWAITED:
             self.awaited = payload[:200].decode(errors="replace")
         elif kind == frames.K_UNPROTECTED:
@@ -263,6 +269,10 @@ class PodConnection:
     def answer_piece(self, piece: bytes) -> None:
         """Forward to the shim a reply of `omview run`: input or an acknowledgement for a descriptor above 2."""
         self.link.write(frames.frame(frames.K_PIECE, piece))
+
+    def stay_away(self, answer: HomeAnswer) -> None:
+        """Tell the shim that the job does not return home for a held call."""
+        self.link.write(frames.frame(frames.K_STAYS_AWAY, records.pack(answer)))
 
     def resize(self, rows: int, cols: int) -> None:
         """Set the window size of the pty; the kernel sends SIGWINCH."""

@@ -71,6 +71,10 @@ class TaskExited(msgspec.Struct, frozen=True):
     use: Reading | None = None
 
 
+class HoldsCall(msgspec.Struct, frozen=True):
+    """`home_question` has changed."""
+
+
 class MissesInstruction(msgspec.Struct, frozen=True):
     """A thread is held at an instruction that this processor lacks."""
 
@@ -90,5 +94,6 @@ PodEvent = (
     | Ended
     | TaskExited
     | MissesInstruction
+    | HoldsCall
     | Gone
 )

@@ -28,6 +28,8 @@ WITHOUT_QUEUES = {
 }
 """How programs run without io_uring and the kernel's asynchronous I/O."""
 
+_HELD_AT_HOME = "tests/e2e/test_returns.py::test_what_a_job_holds_is_judged_before_it_leaves"
+
 ROWS = (
     carried("fd file", "open files, with their flags and positions", kind("files")),
     carried(("fd directory", "fd path"), "open directories, and descriptors opened with `O_PATH`", HELD),
@@ -349,6 +351,20 @@ ROWS = (
         "{owner} probably knows {thing} by its device and inode numbers, which change: it may skip or confuse files",
         "Move it when that program has ended, or has closed the file.",
         "tests/e2e/test_file_numbers.py::test_a_walk_is_a_loss_only_where_the_numbers_change",
+    ),
+    lost(
+        "watch_away",
+        "what a watch would tell of other machines' changes to home's files or a shared disk",
+        "{owner} watches {thing} (inotify), and on another node would not hear what other programs do there",
+        "Leave it at home.",
+        f"{_HELD_AT_HOME}[watch]",
+    ),
+    refused(
+        "directory_lock",
+        "a lock on a directory of home's files or a shared disk",
+        "{owner} has locked the directory {thing}, which on another node would keep nobody out",
+        "Try again when it has released the lock.",
+        f"{_HELD_AT_HOME}[lock]",
     ),
     lost(
         "inotify_unread",

@@ -156,6 +156,8 @@ TABLE = (
     MessageRow(254, jobs.Boot, WORK, TALK),
     MessageRow(210, jobs.Wished, WORK, JOB),  # accepted from the job's home only
     MessageRow(143, jobs.Stranded, WORK, JOB),  # accepted from the job's runner only
+    MessageRow(159, jobs.NeedsHome, WORK, JOB),  # likewise
+    MessageRow(160, jobs.StaysAway, WORK, JOB),  # accepted from the job's home only
     MessageRow(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
     MessageRow(237, jobs.Network, WORK, TALK),
     MessageRow(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is

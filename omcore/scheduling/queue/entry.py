@@ -48,6 +48,8 @@ from omcore.types.queue import ITS_END
 
 log = logging.getLogger(__name__)
 
+_MOST_RETURNS = 2
+
 BRIEF_S = 10.0  # for a start to finish
 
 
@@ -66,6 +68,7 @@ class StoredQueueEntry(TaskStates):
     def __init__(self, shared: QueueServices, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary)
         self._unable: set[str] = set()  # the nodes on which the latest start has failed for another reason
+        self._returns = 0  # tasks in a row that have needed their home
         for task in summary.running:
             self._context.spawn(self._follow(task))
 
@@ -135,6 +138,17 @@ class StoredQueueEntry(TaskStates):
         return False
 
     # -- tasks
+
+    def task_returned(self) -> None:
+        """Count a task that has come home for a call.  The others would follow it there, and crowd it."""
+        self._returns += 1
+        if self._returns == _MOST_RETURNS and self.settings.is_list:
+            at_home = self._context.info.number
+            self._context.spawn(self._retry(lambda: self.change(lambda old: replace(old, on=at_home))))
+
+    def _note_place(self, home: HomeJob) -> None:
+        if home.runner != self._context.me:
+            self._returns = 0
 
     def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
         self._starting += 1
@@ -284,6 +298,7 @@ class StoredQueueEntry(TaskStates):
 
     async def _pass_on(self, task: TaskView, home: HomeJob, done: TaskDone) -> TaskView | None:
         """Store a task's result and return the next task for its job.  If there is none, nothing is stored."""
+        self._note_place(home)
         now = time.time()
         task = replace(task, state="failed" if done.status else "done", status=done.status)
         task = replace(task, took_s=max(0.0, now - task.started))
@@ -330,6 +345,7 @@ class StoredQueueEntry(TaskStates):
         outcome = home.outcome
         assert home.end is not None
         assert outcome is not None
+        self._note_place(home)
         if home.end.task not in (0, task.number):
             await self._put_back(task)
             return

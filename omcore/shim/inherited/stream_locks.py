@@ -13,19 +13,18 @@ from collections import deque
 from collections.abc import Callable
 
 from omcore.host.linux import procfs
-from omcore.host.linux.call_trap import TrappedCall
+from omcore.host.linux.call_trap import RESTART, OpenCall
 from omcore.protocol import pieces
 from omcore.shim.inherited.channels import Channel
 from omcore.shim.inherited.repetition import NEVER, Repetition
 
 _RETRY_S, _RETRY_MOST_S = 0.001, 0.1
-_RESTART = 512  # ERESTARTSYS: the signal's handler decides between EINTR and a new call
 
 
 class _Request:
     """One call that waits.  `written` is the offset that the stream of descriptor `number` had then."""
 
-    def __init__(self, call: TrappedCall, number: int, written: int, channel: Channel | None) -> None:
+    def __init__(self, call: OpenCall, number: int, written: int, channel: Channel | None) -> None:
         self.call, self.number, self.written, self._channel = call, number, written, channel
         self.operation = call.arguments[1] & 0xFFFFFFFF
         self.since = time.monotonic()
@@ -47,7 +46,7 @@ class StreamLocks:
         self._serial = int.from_bytes(os.urandom(7))  # unlike any of an earlier pod
         self._not_before, self._question = at, Repetition()
 
-    def add(self, call: TrappedCall, number: int, written: int, channel: Channel | None = None) -> None:
+    def add(self, call: OpenCall, number: int, written: int, channel: Channel | None = None) -> None:
         """Take over a call, and finish it when its result is known."""
         self.waiting.append(_Request(call, number, written, channel))
 
@@ -70,7 +69,7 @@ class StreamLocks:
         error = int.from_bytes(data[:2], "little") if flag == pieces.MORE else errno.ENOLCK
         blocks = error == errno.EWOULDBLOCK and not first.operation & fcntl.LOCK_NB
         if blocks and _is_interrupted(first.call.pid):
-            error = _RESTART
+            error = RESTART
         elif blocks or error == errno.EINPROGRESS:
             self.waiting.append(first)
             self._next_try(now + min(max(_RETRY_S, (now - first.since) / 4), _RETRY_MOST_S))

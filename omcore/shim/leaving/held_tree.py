@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import select
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -23,7 +22,6 @@ from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.signals import early_signals, ignored_traps, waking
 from omcore.capture.state import CarriedState, criu_words
 from omcore.capture.tracing import interrupted_calls, stops
-from omcore.capture.tracing.stops import ChildNews
 from omcore.capture.transaction import Repair, Transaction, repair
 from omcore.host.linux import ptrace
 from omcore.host.linux.polling import events
@@ -32,10 +30,9 @@ from omcore.host.linux.seizure import NotAProgram, Seizure
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.protocol import frames, records
 from omcore.shim import answers
+from omcore.shim.leaving.parent_hold import ParentHold, Tasks, forget_stops
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
 from omcore.shim.protocol import Call
-
-Tasks = Callable[[], list[pod_processes.Task]]
 
 Handler = tuple[type[Call], Callable[[Any], answers.Answer | None]]
 """The fields of a call, and what carries it out."""
@@ -70,39 +67,6 @@ def _machine() -> ptrace.Architecture:
     return machine
 
 
-def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
-    """Hide from the traced threads that they or their children were stopped."""
-    for tid, pid in hold.threads.items():
-        try:
-            stops.forget_held(tid, pid, asleep, waits, news)
-        except SeizeError, OSError:
-            continue  # it has ended
-
-
-class _Parent:
-    """The parent of a tree, which is held so that it does not see its child stop."""
-
-    def __init__(self, pid: int, within_s: float, around: Tasks) -> None:
-        self.held_s = 0.0
-        self._pid, self._within_s, self._around = pid, within_s, around
-        self._hold, self._news = ThreadHold(), ChildNews()
-        self._since = 0.0
-
-    def hold(self) -> None:
-        """Hold the parent, unless that is process 1; raises SeizeError."""
-        self._news, self._since = ChildNews(self._around()), time.monotonic()
-        if self._pid > 1:
-            self._hold.take(lambda: [self._pid], self._within_s)
-
-    def release(self) -> None:
-        """Let the parent run again, without a trace of the stop."""
-        try:
-            _forget_stops(self._hold, [], interrupted_calls.Waits(), self._news)
-        finally:
-            self._hold.release()
-        self.held_s = time.monotonic() - self._since
-
-
 class HeldTree:
     """The tree at `root`, from its dump until it is replaced or `undo` is rolled back.
 
@@ -116,6 +80,7 @@ class HeldTree:
         self.carried = CarriedState(root, rootless, adopted=adopted)
         self.signals: list[int] = []  # pending for the root, and in its image
         self.undo = Transaction(self.tell_user)
+        self.shim = -1  # as in `ParentHold`
         self._around = around
         self._held = ThreadHold()
         self._seizure = Seizure(root, self.pids, self._held)
@@ -152,7 +117,7 @@ class HeldTree:
         self.carried.look_while_running(found)
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock))
         self.carried.prepare_images(images, found, running=True)
-        above = _Parent(parent, _PARENT_S * patience, self._around)
+        above = ParentHold(parent, _PARENT_S * patience, self._around, self.shim)
 
         def take_over() -> bool:
             return self._take_over(criu, above, STOPS_S * patience)
@@ -188,7 +153,7 @@ class HeldTree:
             return  # CRIU's own words must do
         finally:
             try:
-                _forget_stops(hold, self.carried.asleep, self.carried.waits, self.carried.reports.news)
+                forget_stops(hold, self.carried.asleep, self.carried.waits, self.carried.reports.news)
             finally:
                 hold.release()
 
@@ -203,7 +168,7 @@ class HeldTree:
             raise Refused("it has made a terminal, and one of its threads has a seccomp filter")
         return None
 
-    def _take_over(self, criu: ScriptedCriu, above: _Parent, within_s: float) -> bool:
+    def _take_over(self, criu: ScriptedCriu, above: ParentHold, within_s: float) -> bool:
         """Let criu leave the saved tree stopped, and hold it by ptrace instead; False if criu has failed.
 
         If this raises, another call continues the work.
@@ -287,7 +252,7 @@ class HeldTree:
         self.undo.on_rollback("its pending signals", self._send_signals_again)
         self.undo.on_rollback(
             "its signals and waiting calls",
-            lambda: _forget_stops(held, carried.asleep, carried.waits, carried.reports.news),
+            lambda: forget_stops(held, carried.asleep, carried.waits, carried.reports.news),
         )
         self.undo.on_rollback("its SIGTRAP", lambda: ignored_traps.ignore_again(carried.trapless, held.threads))
         carried.on_rollback(self.undo)

@@ -375,8 +375,8 @@ class Dumper:
             saved_streams.ENTRY.key: records.plain(relay.save()),
             listed.ENTRY: listed.describe(self._dump.stamped, viewed=bool(self._hardening.home)),
         }
-        if job.tracer.deputy_files:
-            deputy_files.ENTRY.write(own, job.tracer.deputy_files.save())
+        if job.calls.deputy_files:
+            deputy_files.ENTRY.write(own, job.calls.deputy_files.save())
         if not call.to_file:  # whoever resumes a file starts another job
             own |= self._recording.save(work.undo, _is_move(call))
         size = freezer.carried.save(work.images, found, job.clock(), own)

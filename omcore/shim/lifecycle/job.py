@@ -7,6 +7,7 @@ import os
 from omcore.capture import clocks, failures, pod_processes
 from omcore.forwarding.forwarder import Forwarder
 from omcore.protocol import frames, pieces
+from omcore.protocol.home_needs import HomeAnswer
 from omcore.shim import answers
 from omcore.shim.lifecycle.daemons import Daemons, end_outputs
 from omcore.shim.lifecycle.family import Family
@@ -28,6 +29,7 @@ class Job:
 
     def __init__(self, tracer: Tracer, side_socket: SideSocket) -> None:
         self.tracer, self.side_socket, self.forwarder = tracer, side_socket, Forwarder()
+        self.calls = tracer.job_calls
         self.family = Family()
         self.leftovers = Leftovers()
         self.daemons = Daemons()
@@ -145,8 +147,8 @@ class Job:
 
     def follow_deputy(self, piece: bytes) -> None:
         """Handle a piece that has the result of a call of its deputy, or a new nice value of that."""
-        if self.tracer.deputy_files and self.phase == "running":
-            self.tracer.deputy_files.answered(piece)
+        if self.calls.deputy_files and self.phase == "running":
+            self.calls.deputy_files.answered(piece)
             self.tracer.serve()
         fd, offset, _, _ = pieces.unpack(piece) or (-1, 0, 0, b"")
         if fd != pieces.NICE or self.phase != "running" or not 0 <= offset < 40 or offset - 20 == self._nice:
@@ -156,6 +158,12 @@ class Job:
             os.setpriority(os.PRIO_PROCESS, self.root, self._nice)
         except OSError:
             return  # it has ended, or may not have a lower value here
+
+    def stay_away(self, answer: HomeAnswer) -> None:
+        """Let a held call go on, because the job does not return home for it."""
+        if self.tracer.home and self.phase == "running":
+            self.tracer.home.answered(answer)
+            self.tracer.retry()
 
     def runs_again(self) -> None:
         """Return to the phase "running" after a dump or a restore."""
@@ -197,6 +205,7 @@ class Job:
             self.leftovers.daemons = ""
             kill_all()
         self.forwarder.places.drop()
+        self.calls.job_has_ended()
 
     def forget(self) -> None:
         """Close the streams of a copy that never ran, and return to the phase "empty"."""

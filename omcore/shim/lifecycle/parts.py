@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.compare import clock_patch
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.kinds.time.cpu.ancestors import Ancestors
-from omcore.capture.tracing import stops
+from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.capture.transaction import Transaction
 from omcore.forwarding.memory import worker_memory
@@ -18,6 +20,7 @@ from omcore.forwarding.memory.remap import CannotRemap
 from omcore.forwarding.places import Loans
 from omcore.forwarding.semaphore_files import SemaphoreFiles
 from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.thread_hold import ThreadHold
 from omcore.host.processor.allowed_processors import TRACED_JOB, TRACED_WORKER
 from omcore.shim import part
 from omcore.shim.departure import SharedWithJob
@@ -26,6 +29,7 @@ from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.following_files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
+from omcore.shim.lifecycle.parent_holds import ParentHolds
 from omcore.shim.lifecycle.stopping import HeldJob
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.protocol import Call, PartCall
@@ -43,6 +47,7 @@ class Parts:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
         self._host, self._hardening = host, hardening
         self.senders: frozenset[int] = frozenset()  # the forks that send parts off
+        self.holds = ParentHolds(job)
         self._loans = Loans(hardening.userns)
         self._memory = JobMemory(self._loans.outstanding, self._loans.sharers)
         self._semaphores = SemaphoreFiles()
@@ -67,15 +72,15 @@ class Parts:
         """Start moving one process of the job, with its descendants, to another node as a part; see `part.py`."""
         if self._job.tracer.catches:
             raise Refused(*TRACED_JOB)
-        if self._job.tracer.recorder and self._job.tracer.deputy_files:
+        if self._job.calls.recorder and self._job.calls.deputy_files:
             raise Refused("its job seeks in its output file through its deputy", "Move all of the job.")
-        if self._job.tracer.recorder:
+        if self._job.calls.recorder:
             why = "as for checkpoints or a second run, which holds its processes on one node"
             raise Refused(f"its job's calls on files are watched, {why}", "Move all of the job.")
         if self._job.forwarder.pid:
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             raise Refused("it belongs to a worker that has left its own job", hint)
-        if call.worker and self._job.tracer.wanted:
+        if call.worker and self._job.tracer.minds_processor:
             raise Refused(*TRACED_WORKER)
         if self._memory.leases.files and not call.worker:
             raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
@@ -88,7 +93,7 @@ class Parts:
         try:
             shared = self._shared_by(call.root, call.memory) if call.worker else None
             watch, history = self._files.watch.copy(), self._job.history()
-            self._pause_tracer()
+            self._pause_tracer(call.root)
         except BaseException:
             os.close(line)
             raise
@@ -102,6 +107,7 @@ class Parts:
                 watch=watch,
                 history=history,
                 shared=shared,
+                shim=self.holds.new_line() if self._job.tracer.wanted else -1,
             )
         except BaseException:
             self._trace_again()
@@ -116,32 +122,42 @@ class Parts:
         self._engine.succeed(call)
 
     def _shared_by(self, root: int, memory: bool) -> SharedWithJob:
-        tree = [root]
-        for pid in tree:  # grows
-            tree += procfs.children(pid)
+        tree = procfs.family(root)
         what = "semaphores"
         try:
-            self._semaphores.find(tree, self._job.clock())
+            self._semaphores.find(tree, self._held)
             what = "memory"
-            return SharedWithJob(self._semaphores.open, self._memory.admit(tree, self._job.clock()) if memory else -1)
+            return SharedWithJob(self._semaphores.open, self._memory.admit(tree, self._held) if memory else -1)
         except (OSError, ValueError, ptrace.SeizeError) as error:
             raise Refused.for_now(f"its {what} cannot be shared: {error}") from error
         except MemoryLost as lost:
             self._lose_memory(lost)
             raise Refused(str(lost)) from lost
 
-    def _pause_tracer(self) -> None:
-        """Stop tracing the job, so that the fork that saves a part can attach to it; `sender_ended` traces it again."""
+    def _pause_tracer(self, root: int) -> None:
+        """Stop tracing a tree, so that the fork that saves it can attach; `sender_ended` traces what is left of it."""
+        tracer = self._job.tracer
+        if not tracer.traced:
+            return
+        if tracer.trap and not pod_processes.has_only_own_filters():
+            raise Refused("a program of its job has set a seccomp filter", "Move all of the job.")
+        held = HeldJob(self._job, Waits(pod_processes.pids(), self._job.clock()))
+        with Transaction(self._job.tell_user) as hold:
+            hold.on_rollback("its waiting calls", held.release)
+            held.take()
+            tree = procfs.family(root)
+            stops.all_wait_on([thread for thread, pid in tracer.threads.items() if pid in tree], held.waits)
+            try:
+                tracer.pause(tree)
+            except ptrace.SeizeError as error:
+                raise Refused(str(error), "Move all of the job.") from error
+        hold.roll_back()
+
+    def _held(self, users: Callable[[], Iterable[int]]) -> AbstractContextManager[dict[int, int]]:
+        """Hold these running processes for a moment.  The tracer can only hold the whole job."""
         if self._job.tracer.traced:
-            held = HeldJob(self._job, Waits(pod_processes.pids(), self._job.clock()))
-            with Transaction(self._job.tell_user) as hold:
-                hold.on_rollback("its waiting calls", held.release)
-                held.take()
-                stops.all_wait_on(self._job.tracer.threads, held.waits)
-                try:
-                    self._job.tracer.pause()
-                except ptrace.SeizeError as error:
-                    raise Refused(str(error), "Move all of the job.") from error
+            return holding.for_a_moment(self._job.tracer, pod_processes.pids, self._job.clock())
+        return holding.for_a_moment(ThreadHold(), users, self._job.clock())
 
     def sender_ended(self, pid: int) -> None:
         """Handle the exit of a fork that saved a part; after the last one, trace the job again."""

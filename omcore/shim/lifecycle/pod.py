@@ -61,6 +61,8 @@ from omcore.shim.protocol import (
 from omcore.shim.safeguards import confirm
 from omcore.shim.side_socket import SideSocket
 from omcore.shim.stdio import Relay
+from omcore.shim.trapped.home_calls import HomeCalls
+from omcore.shim.trapped.home_rules import HomeRules
 from omcore.shim.undo_log.remains import Remains
 
 _BLOCKED = 32  # the field of /proc/PID/stat
@@ -81,6 +83,8 @@ class Pod:
         self.engine = engine = Engine(self.state)
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), SideSocket(side))
         job.daemons = Daemons(lock)
+        if hardening.home and hardening.away and os.uname().machine == "x86_64":
+            job.tracer.home = HomeCalls(HomeRules(hardening.home, hardening.own_net), job.tell_user)
         self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
         self.files = files = UsedFiles(engine, host, hardening)
@@ -162,6 +166,8 @@ class Pod:
         run = exec.prepared(call.run)
         self._starter = exec.Starter(run, self._hardening)
         if run.task:
+            if self.job.tracer.home:
+                pod_processes.note_own_filters(None)  # or the note would count as a leftover of the first task
             self.series.open(run)
         self._run(call, run)
         faults.point("start.running")
@@ -188,15 +194,18 @@ class Pod:
             relay.redirections.begin(redirections)
             confirm(call, "run.redirections")
         if run.first:
-            pod_processes.count_from(run.first - 1)
+            pod_processes.count_from((run.outer_pid or run.first) - 1)
         if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run.processor) or History(self._kind))
         if self._kind and not self.series.task and history_of(run.processor):
             confirm(call, "run.processor")
         since_ns = run.remains_since_ns
-        stopped = self.job.tracer.wanted or run.checkpoints or bool(since_ns or relay.redirections.needs_trap)
+        is_trapped = self.job.tracer.home or run.checkpoints or since_ns or relay.redirections.needs_trap
+        stopped = self.job.tracer.wanted or bool(is_trapped)
         assert self._starter is not None
         pid, number, step, subject = self._starter.start(run, relay, stopped)
+        if run.outer_pid:
+            pod_processes.count_from(run.first)
         relay.close_job_ends()
         if not pid:
             relay.close()
@@ -208,7 +217,7 @@ class Pod:
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         is_batch_script = any(one.kind == "script" for one in run.descriptors)  # which ends the rest, as in Slurm
         self.job.leftovers = Leftovers(not is_batch_script, self.job.leftovers.spares_daemons)
-        self.recording.trap_seeks()
+        self.recording.trap_calls()
         if run.checkpoints:
             self.recording.trap([])
         if since_ns:

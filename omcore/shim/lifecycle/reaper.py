@@ -63,7 +63,7 @@ class Reaper:
 
     def _awaits_stop(self, until: float) -> bool:
         """Wait a moment for a job that is busy with files.  A turn of the main loop would cost as much as its stop."""
-        recorder = self._job.tracer.recorder
+        recorder = self._job.calls.recorder
         if not (recorder and recorder.is_busy and self._job.phase == "running" and time.monotonic() < until):
             return False
         return signal.sigtimedwait((signal.SIGCHLD,), _NEXT_STOP_S) is not None
@@ -76,8 +76,7 @@ class Reaper:
     def _may_be_traced(self) -> bool:
         """The tracer learns of a child by its first stop, which can come after the end of all that it knows."""
         job = self._job
-        is_orphan_due = job.phase == "running" and job.leftovers.root_status is not None
-        return bool(job.tracer.traced) or (job.tracer.wanted and is_orphan_due)
+        return bool(job.tracer.traced) or (job.tracer.wanted and job.phase == "running")
 
     def _concerns_tracer(self, pid: int, status: int) -> bool:
         job = self._job

@@ -1,4 +1,4 @@
-"""Gives a job the traps for its undo log and its seeks, and carries them through checkpoints, moves and restarts."""
+"""Gives a job its traps, and carries its undo log through checkpoints, moves and restarts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from omcore.capture import failures, pod_processes
+from omcore.capture import failures
 from omcore.capture.nfs.network_mounts import refresh
 from omcore.capture.stored import OptionalEntry, Row
 from omcore.capture.temp_files.home_search import RUN, place_of
@@ -55,28 +55,38 @@ class Recording:
         self._has_view = has_view
         self._room = 0
         self._remains: Remains | None = None
-        self.seeks: Seeks | None = None
+        self.seeks: Seeks | None = None  # if they notify the shim
 
-    def trap_seeks(self) -> None:
-        """Trap the seeks of the stopped job, if a pipe of its stands for a file, and that is possible."""
-        if not ((relay := self._job.relay) and relay.redirections.needs_trap):
+    def trap_calls(self) -> None:
+        """Trap the stopped job's calls that may need its home, and its seeks, where that is needed and possible."""
+        job = self._job
+        home = None if job.forwarder.pid else job.tracer.home  # a worker has a filter of its own
+        relay = job.relay if job.relay and job.relay.redirections.needs_trap else None
+        if not (home or relay) or not recorder.can_trap(pids := [task.pid for task in job.tasks() if not task.ended]):
             return
-        if recorder.can_trap(pids := [task.pid for task in self._job.tasks() if not task.ended]):
-            self.seeks = Seeks(relay, self._missed_truncation, self._has_view)
-            self.seeks.install(pids)
+        seeks = Seeks(relay, self._missed_truncation, self._has_view) if relay else None
+        if seeks:
+            seeks.write_note()
+        if home:
+            job.calls.trap_away(pids, home, seeks)
+        elif seeks:
+            self.seeks = seeks
+            seeks.install(pids)
 
     def _missed_truncation(self) -> None:
-        if found := self._job.tracer.recorder:
+        if found := self._job.calls.recorder:
             found.missed_truncation()
 
     def trap(self, temporary: list[str]) -> Recorder | None:
         """Trap the file calls of the stopped job, unless that is done or impossible."""
-        tracer, pids = self._job.tracer, [task.pid for task in self._job.tasks() if not task.ended]
-        if tracer.recorder is None and not self._job.forwarder.pid and recorder.can_trap(pids):
-            further = tracer.deputy_files.conditions() if tracer.deputy_files else {}
-            tracer.recorder = Recorder(self._apart, temporary, further, lambda: self._freezer.lease.expired)
-            tracer.recorder.install(pids)
-        return tracer.recorder
+        calls, pids = self._job.calls, [task.pid for task in self._job.tasks() if not task.ended]
+        has_other_filter = self._job.forwarder.pid or calls.debugged.is_in_use
+        if calls.recorder is None and not has_other_filter and recorder.can_trap(pids):
+            further = calls.deputy_files.conditions() if calls.deputy_files else {}
+            calls.recorder = Recorder(self._apart, temporary, further, lambda: self._freezer.lease.expired)
+            calls.note_filters()
+            calls.recorder.install(pids)
+        return calls.recorder
 
     def watch(self, remains: Remains) -> None:
         """Have the stopped job judged as the second run of a task."""
@@ -92,13 +102,13 @@ class Recording:
 
     def record(self, call: RecordCall) -> None:
         """Begin a segment for the checkpoint that the job is frozen for, and tell the engine where it is."""
-        if self._job.tracer.recorder is None:
+        if self._job.calls.recorder is None:
             try:
                 self._freezer.leave_stopped()
                 self.trap([])
             finally:
                 self._freezer.hold()
-        if (found := self._job.tracer.recorder) is None:
+        if (found := self._job.calls.recorder) is None:
             self._engine.succeed(call, answers.Recorded())
             return
         last = found.journal if found.journal and os.path.isdir(found.journal.directory) else None
@@ -133,7 +143,7 @@ class Recording:
         saved: dict[str, Any] = {}
         if self._remains:
             _REMAINS.write(saved, self._remains.save())
-        if (found := self._job.tracer.recorder) is None:
+        if (found := self._job.calls.recorder) is None:
             return saved
         entry = Recorded(found.existing_temporary(), [*found.disks.values()])
         if moves and (last := found.journal):
@@ -150,9 +160,9 @@ class Recording:
         restore.on_rollback("its trapped calls", self._forget)
         if self._job.relay:
             self._job.relay.redirections.named.share_again()
-        self.trap_seeks()
+        self.trap_calls()
         if (files := deputy_files.ENTRY.read(saved)) and self._job.relay:
-            self._job.tracer.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
+            self._job.calls.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
         if (recorded := ENTRY.read(saved)) or files:
             self.trap(recorded.temporary if recorded else [])
         if remains := _REMAINS.read(saved):
@@ -161,18 +171,15 @@ class Recording:
     def _forget(self) -> None:
         if self.seeks:
             self.seeks.close()
-        self._job.tracer.deputy_files = self._remains = self.seeks = None
-        if found := self._job.tracer.recorder:
-            self._job.tracer.recorder = None
-            found.ready.close()
-            os.rmdir(pod_processes.TRAP_NOTE)
+        self._remains = self.seeks = None
+        self._job.calls.forget()
 
     def resume(self, saved: dict[str, Any]) -> None:
         """Continue the log of a copy that is about to run, if it is on a disk that this node sees."""
         if not ((recorded := ENTRY.read(saved)) and (log := recorded.log)):
             return
         directory, segment, after, self._room = log.directory, log.segment, log.after, log.room
-        found = self._job.tracer.recorder
+        found = self._job.calls.recorder
         try:
             refresh([directory])
             present = records.segments_in(directory)

@@ -389,7 +389,7 @@ class Restorer:
 
         restore.on_rollback("its trapped calls", forget)
         try:
-            trapped.install([task.pid for task in found if not task.ended])
+            trapped.install([task.pid for task in found if not task.ended], self._job.tracer.home)
         except ptrace.SeizeError as error:
             raise ValueError(f"its calls cannot be trapped: {error}") from error
         self._job.tracer.trapped = trapped

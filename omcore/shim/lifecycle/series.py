@@ -57,6 +57,7 @@ class Series:
             programs=call.programs,
             task=call.task,
             first=0,
+            outer_pid=0,
         )
 
     def started(self, task: int) -> None:
@@ -97,8 +98,9 @@ class Series:
             self._silent_until = 0.0
         streams = job.relay.streams.values()
         is_killed = not 0 <= (job.status or 0) <= MOST_TASK_STATUS
-        unusual = is_killed or job.stopped or job.tracer.wanted or job.relay.pty or job.relay.channels.open
-        unusual = unusual or bool(job.leftovers.killed)
+        is_watched = job.tracer.minds_processor or job.calls.recorder or job.calls.debugged.is_in_use
+        unusual = is_killed or job.stopped or is_watched or job.relay.pty or job.relay.channels.open
+        unusual = unusual or bool(job.leftovers.killed or (job.tracer.home and job.tracer.home.question))
         if unusual or now >= self._until or sum(stream.made for stream in streams) > MAX_TASK_OUTPUT:
             self.close()
         elif job.status is not None and not self._reported and all(stream.fd < 0 for stream in streams):

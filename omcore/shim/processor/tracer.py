@@ -2,7 +2,7 @@
 
 On a processor that lacks instructions which the job has met elsewhere, it keeps a thread in front of an instruction
 that faults, until the engine has moved the job.  Under `--processor common` it answers CPUID.  And it serves the
-trapped calls of a worker (`trapped/`), or of a job with an undo log (`undo_log/`).
+trapped calls (`trapped/`) of a worker, of a job that is away from home, or of one with an undo log.
 
 Each of these would fail in an untraced thread.  So the job passes from the tracer to CRIU and back only while it is
 stopped: by `hand_over` and `take_over`.
@@ -25,13 +25,14 @@ from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import STOPS_S, ThreadHold, has_signal_to_take, release_process
 from omcore.host.processor import cpuid
 from omcore.host.processor.past_processors import History
+from omcore.shim.job_calls import JobCalls
 from omcore.shim.processor import debuggers, instructions, loader
 from omcore.shim.processor.actions import Actions
 from omcore.shim.processor.woken_calls import WokenCalls
+from omcore.shim.trapped import noticed_calls
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS_TO_ITS_END, WAITS
-from omcore.shim.trapped.deputy_files import DeputyFiles
+from omcore.shim.trapped.home_calls import HomeCalls
 from omcore.shim.trapped.worker_calls import TrappedCalls
-from omcore.shim.undo_log.recorder import Recorder
 
 _X86 = ptrace.MACHINES["x86_64"]
 _OPTIONS = 0x3F  # PTRACE_O_TRACESYSGOOD, FORK, VFORK, CLONE, EXEC and VFORKDONE
@@ -49,8 +50,8 @@ class Tracer:
         self.history: History | None = None
         self.catches = False  # instructions that this processor lacks
         self.trapped: TrappedCalls | None = None
-        self.recorder: Recorder | None = None
-        self.deputy_files: DeputyFiles | None = None  # its calls are in the recorder's filter
+        self.job_calls = JobCalls()
+        self.home: HomeCalls | None = None  # if this is not the job's home
         self.traced: set[int] = set()
         self.threads: dict[int, int] = {}  # the process of each held thread
         self.stopped: dict[int, int] = {}  # the signal that has stopped a thread
@@ -80,9 +81,9 @@ class Tracer:
         return self.catches or self._answers is not None
 
     @property
-    def trap(self) -> TrappedCalls | Recorder | None:
+    def trap(self) -> TrappedCalls | JobCalls | None:
         """What serves the job's seccomp filter, if it has ours."""
-        return self.trapped or self.recorder
+        return self.trapped or (self.job_calls if self.job_calls.is_set else None)
 
     def _must_not_trace(self, pid: int) -> bool:
         return not self.trap and bool(debuggers.why_untraceable(pid))
@@ -146,20 +147,25 @@ class Tracer:
         holding.leave_stopped(self.threads, self.stopped)
         self._forget_all()
 
-    def pause(self) -> None:
-        """Detach from the stopped job and let it run with native CPUID, until `take_rest` traces it again.
+    def pause(self, pids: list[int]) -> None:
+        """Detach from these held processes, and let them run with native CPUID until `take_rest` traces them again.
 
         Must not be called on a processor that lacks instructions which the job may use.
         """
-        for thread in self.threads:
+        held = {pid: threads for pid, threads in holding.by_process(self.threads).items() if pid in pids}
+        for pid, threads in held.items():
             try:
-                _allow_cpuid(thread, True)
+                if self.trap and not self.trap.debugged.prepare(threads[0]):
+                    raise SeizeError(f"process {pid} cannot run without its tracer")
+                for thread in threads if self.minds_processor else ():
+                    _allow_cpuid(thread, True)
             except (SeizeError, OSError) as error:
-                if procfs.state(thread) not in "ZX":
+                if procfs.state(pid) not in "ZX":
                     raise SeizeError(str(error)) from error
-        for pid, threads in holding.by_process(self.threads).items():
+        for pid, threads in held.items():
             release_process(pid, threads)
-        self._forget_all()
+            for thread in threads:
+                self._forget(thread)
 
     def _forget_all(self) -> None:
         for thread in list(self.traced):
@@ -179,7 +185,7 @@ class Tracer:
     def take(self, pids: Callable[[], Iterable[int]]) -> None:
         """Stop all traced threads until `release`, which must also be called after a SeizeError."""
         self._holding, until = True, time.monotonic() + (_WORKER_STOPS_S if self.trapped else STOPS_S)
-        self._retry()
+        self.retry()
         while True:
             for child in self.threads.keys() & self._vforks.values():  # its parent cannot stop before its exec()
                 del self.threads[child]
@@ -234,11 +240,7 @@ class Tracer:
 
     def serve(self) -> None:
         """Handle what has come for the trapped calls."""
-        if self.recorder:
-            self.recorder.serve()
-        for thread in self.deputy_files.to_resume(self._holding) if self.deputy_files else ():
-            self._resume(thread)
-        for thread, verdict in self.trapped.serve() if self.trapped else ():
+        for thread, verdict in self.trapped.serve() if self.trapped else self.job_calls.serve(self._holding):
             try:
                 self._enters(thread, verdict)
             except SeizeError:
@@ -250,6 +252,8 @@ class Tracer:
             self._forget(thread)
             if self.trap:
                 self.trap.ended(thread)
+            if self.home:
+                self.home.ended(thread)
             return False
         if thread not in self.traced:
             if not ptrace.newborn(status):
@@ -260,20 +264,12 @@ class Tracer:
         try:
             if event == _STOP:
                 self._paused(thread, status)
-            elif event == _TRAPPED and self.trapped:
-                self._enters(thread, self.trapped.enters(thread, self._holding))
-            elif event == _TRAPPED and self.recorder:
-                verdict = self.recorder.intercepts(thread)
-                if verdict is None and self.deputy_files:
-                    verdict = self.deputy_files.enters(thread, self._holding)
-                self._enters(thread, self.recorder.enters(thread) if verdict is None else verdict)
+            elif event == _TRAPPED and self.trap:
+                self._enters(thread, self.trap.enters(thread, self._holding))
             elif event:
                 self._event(thread, event)
             elif number != _SYSTEM_CALL:
                 self._signal(thread, number)
-            elif self.trapped:
-                self.trapped.leaves(thread)
-                self._resume(thread)
             elif self._has_left_call(thread):
                 self._resume(thread)
             else:
@@ -287,7 +283,7 @@ class Tracer:
 
     def _has_left_call(self, thread: int) -> bool:
         """Handle a stop at a system call; False if the thread must stop at its next one too."""
-        if self.recorder and self.recorder.leaves(thread):
+        if self.trap and self.trap.leaves(thread):
             return True
         return self._holding or not self.minds_processor or loader.has_asked_processor(thread)
 
@@ -331,8 +327,8 @@ class Tracer:
                 ptrace.let_go(thread)
                 return
             self.traced.add(thread)
-            if self.recorder:
-                self.recorder.executed(thread)
+            if self.job_calls.recorder:
+                self.job_calls.recorder.executed(thread)
             if self.minds_processor:
                 self._new[thread] = _EXECUTED
             if self._answers and self._answers.spare_loader(thread):
@@ -344,9 +340,8 @@ class Tracer:
         was_stopped, number = self.stopped.pop(thread, 0), os.WSTOPSIG(status)
         if number != _SIGTRAP:
             self.stopped[thread] = number
-        if self.trapped and self._serve_pause(thread, self.trapped):
-            return
-        if self.recorder and self.recorder.gives_up(thread):
+        self._finish_call(thread)
+        if self.trap and self.trap.debugged.gives_up(thread):
             self._give_up(thread)
             return
         if how := self._new.pop(thread, ""):
@@ -357,7 +352,9 @@ class Tracer:
         elif not (self._holding or was_stopped or thread in self.stopped):
             self._calls.mend(thread)
             self._reset_options(thread)
-        if not self._holding:
+        if self.job_calls.stays_stopped(thread) and not (self._holding or thread in self.stopped):
+            self._enters(thread, IS_POSTPONED)
+        elif not self._holding:
             ptrace.let_on(thread, status)
         elif any(map(instructions.is_refusal, ptrace.waiting(thread, own=True))):  # it must not stay for CRIU
             ptrace.go_on(thread)
@@ -365,12 +362,12 @@ class Tracer:
         else:
             self.threads[thread] = int(procfs.status(thread)["Tgid"])
 
-    def _serve_pause(self, thread: int, trapped: TrappedCalls) -> bool:
-        """Do what a worker's thread was stopped for; True if it has been resumed."""
-        trapped.restart(thread)
-        if given_up := trapped.gives_up(thread):
-            self._give_up(thread)
-        return given_up
+    def _finish_call(self, thread: int) -> None:
+        """Correct the result of the call that a thread has left, which it must not see as it is."""
+        if self.trap:
+            self.trap.restart(thread)
+        if self.home and thread not in self._new:
+            noticed_calls.hide_error(thread)
 
     def _give_up(self, thread: int) -> None:
         """Leave a held thread to a debugger."""
@@ -393,8 +390,10 @@ class Tracer:
             return True
 
     def _signal(self, thread: int, number: int) -> None:
-        if self.trapped:
-            self.trapped.restart(thread)
+        if self.home and number == pod_processes.SIGSTOP and noticed_calls.is_views_signal(thread):
+            self._enters(thread, noticed_calls.judge(thread, self.home))
+            return
+        self._finish_call(thread)
         faults = (instructions.SIGILL, instructions.SIGSEGV) if self.minds_processor else ()
         if number in faults and instructions.is_refusal(ptrace.signal_of(thread)):
             self._fault(thread, number)
@@ -422,6 +421,8 @@ class Tracer:
 
     def tick(self) -> int | None:
         """Retry threads that wait for another node, so that they get signals; return ms until the next retry."""
+        if self.job_calls.has_waiting:
+            self.serve()
         if not self._retry_at:
             return None
         if (now := time.monotonic()) >= self._retry_at:
@@ -431,10 +432,11 @@ class Tracer:
                     self.history.waits_at = 0
                 return None
             self._retry_at = now + _RETRY_S
-            self._retry()
+            self.retry()
         return int((self._retry_at - now) * 1000) + 1
 
-    def _retry(self) -> None:
+    def retry(self) -> None:
+        """Let the threads that wait for another node make their calls again."""
         while self._stranded:
             self._resume(self._stranded.pop())
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from omcore.capture import pod_processes
-from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.capture.kinds.memory.calls_inside import AgentSession
+from omcore.capture.tracing.agent import OWN_CALL, PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import kernel, procfs, seccomp
 from omcore.host.linux.call_numbers import X86_64, X86_64_RANGES
 from omcore.shim.trapped import table
@@ -13,7 +14,7 @@ OF_I386 = 1
 _FLAGS = seccomp.ALL_THREADS | seccomp.KEEP_SPECULATION
 LISTENING = _FLAGS | seccomp.LISTENER | (seccomp.KILLABLE_WAIT if kernel.VERSION >= (5, 19) else 0)
 """A signal interrupts a call that waits for its listener; from Linux 5.19 on, only until the listener has read it."""
-_CAP_SYS_ADMIN = 21
+_CAP_SYS_ADMIN, _MARKED_ARGUMENT = 21, 4
 _MOST_DESCRIPTORS = 16  # a jump reaches 255 instructions
 
 
@@ -35,6 +36,14 @@ def on_descriptors(fds: list[int]) -> seccomp.Condition:
     """Return the condition that a call's first argument is one of these descriptors, or lies between many."""
     ranges = [(fd, fd) for fd in fds] if len(fds) <= _MOST_DESCRIPTORS else [(min(fds), max(fds))]
     return [[seccomp.within(0, *one)] for one in ranges]
+
+
+def joined(*tables: dict[str, seccomp.Condition]) -> dict[str, seccomp.Condition]:
+    """Return the rows that trap whatever one of these tables does."""
+    rows: dict[str, seccomp.Condition] = {}
+    for name, condition in (row for one in tables for row in one.items()):
+        rows[name] = rows.get(name, []) + condition
+    return rows
 
 
 def for_calls(
@@ -60,11 +69,20 @@ def fits(pid: int) -> bool:
     return allowed and not any(map(pod_processes.filters_calls, procfs.threads(pid)))
 
 
+def install_in_all(pids: list[int], code: bytes) -> None:
+    """Give stopped processes a filter that stops them for their tracer; raises SeizeError or OSError."""
+    for pid in pids:
+        with AgentSession(pid) as agent:
+            install(agent, code)
+
+
 def install(agent: Agent, code: bytes, listens: bool = False) -> int:
     """Give all threads of the agent's process a filter; raises SeizeError or OSError.
 
     With `listens`, returns the process's descriptor for its notifications, which the agent closes as it leaves.
     """
+    if listens:  # the shim could not answer a call that it injects
+        code = seccomp.unless_marked(_MARKED_ARGUMENT, OWN_CALL, code)
     start = agent.map(0, seccomp.PROGRAM.size + len(code), 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
     pod_processes.poke(agent.pid, start, seccomp.program(code, start + seccomp.PROGRAM.size) + code)
     if listens:

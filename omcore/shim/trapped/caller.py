@@ -13,7 +13,7 @@ from omcore.host.linux import procfs, ptrace
 X86 = ptrace.MACHINES["x86_64"]
 _WORDS = struct.Struct(f"<{X86.size // 8}Q")
 _ARGUMENTS = [X86.places[name] // 8 for name in ("first", "second", "third", "fourth", "fifth", "sixth")]
-_NO_CALL, _LONGEST_PATH, _MOST_LINKS = 2**64 - 1, 4096, 40
+_NO_CALL, _LONGEST_PATH, _LONGEST_ADDRESS, _MOST_LINKS = 2**64 - 1, 4096, 128, 40
 
 RUNS, RUNS_TO_ITS_END, WAITS, IS_POSTPONED = range(4)
 """What the tracer does with a caller: resume it, also stop it behind the call, await the deputy, or try again later."""
@@ -21,16 +21,12 @@ DeputyCall = list[str | int | bytes]
 """The name of a call in `forwarding/call_connection.py`, and its arguments."""
 
 
-class TrappedThread:
-    """Reads and changes a trapped call.  The methods raise SeizeError or OSError if the thread has been killed."""
+class Caller:
+    """Reads a trapped call.  The methods raise OSError if the thread has been killed."""
 
-    def __init__(self, thread: int, names: dict[int, str]) -> None:
-        self.thread = thread
-        self._registers = ptrace.registers(thread, X86)
-        self.number = X86.get(self._registers, "asked")
-        self.name = names.get(self.number, "")
-        words = _WORDS.unpack(self._registers)
-        self.arguments: list[int] = [words[index] for index in _ARGUMENTS]
+    def __init__(self, thread: int, number: int, arguments: list[int], names: dict[int, str]) -> None:
+        self.thread, self.number, self.arguments = thread, number, arguments
+        self.name = names.get(number, "")
 
     @property
     def pid(self) -> int:
@@ -49,6 +45,14 @@ class TrappedThread:
     def text(self, index: int) -> str:
         """Return the string to which an argument points."""
         return os.fsdecode(self.memory(self.arguments[index], _LONGEST_PATH).partition(b"\0")[0])
+
+    def socket_address(self) -> bytes:
+        """Return the address of a connect(), bind(), sendto() or sendmmsg(); empty if it has none."""
+        if self.name == "sendmmsg":
+            place, size = struct.unpack("QI", self.memory(self.arguments[1], 12))
+        else:
+            place, size = self.arguments[4:6] if self.name == "sendto" else self.arguments[1:3]
+        return self.memory(place, min(size & 0xFFFFFFFF, _LONGEST_ADDRESS)) if place else b""
 
     def file(self, index: int) -> str:
         """Return what /proc calls the descriptor in an argument; "" if it is not open."""
@@ -97,6 +101,15 @@ class TrappedThread:
             names += reversed(target.split("/"))
             done = root if target.startswith("/") else done
         return done or "/"
+
+
+class TrappedThread(Caller):
+    """Also changes the call, since the thread has stopped for us.  The methods raise SeizeError too."""
+
+    def __init__(self, thread: int, names: dict[int, str]) -> None:
+        self._registers = ptrace.registers(thread, X86)
+        words = _WORDS.unpack(self._registers)
+        super().__init__(thread, X86.get(self._registers, "asked"), [words[index] for index in _ARGUMENTS], names)
 
     def answer(self, result: int) -> None:
         """Skip the call, and let it return `result`."""

@@ -21,12 +21,11 @@ from omcore.forwarding.holdings import is_forwarded, is_in_view
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
 from omcore.shim.trapped.caller import TrappedThread
-from omcore.shim.trapped.table import NEW_NAMESPACES
+from omcore.shim.trapped.table import HOST_IN_ADDRESS, NEW_NAMESPACES
 
-_DNS, _LONGEST_ADDRESS = 53, 128
+_DNS = 53
 _MAY_SHARE = os.O_APPEND | os.O_RDWR
 _SERVICES = ("/run/", "/dev/", "/var/lib/", "/var/spool/")  # each node has its own, as for a job that moves whole
-_HOSTS = {_socket.AF_INET: slice(4, 8), _socket.AF_INET6: slice(8, 24)}
 
 
 class Distant:
@@ -102,18 +101,14 @@ def _needs_one_kernel(path: str) -> bool:
 def _of_socket(caller: TrappedThread) -> str:
     if caller.name == "listen":
         sockets = pod_processes.borrow_sockets([(caller.pid, caller.signed(0))])
-        return "a port" if [sock for _, _, sock in sockets if sock.family in _HOSTS] else ""
-    if caller.name == "sendmmsg":
-        place, size = struct.unpack("QI", caller.memory(caller.arguments[1], 12))
-    else:
-        place, size = caller.arguments[4:6] if caller.name == "sendto" else caller.arguments[1:3]
-    address = caller.memory(place, min(size & 0xFFFFFFFF, _LONGEST_ADDRESS)) if place else b""
+        return "a port" if [sock for _, _, sock in sockets if sock.family in HOST_IN_ADDRESS] else ""
+    address = caller.socket_address()
     family, binds = int.from_bytes(address[:2], "little"), caller.name == "bind"
     if family == _socket.AF_UNIX:
         return _of_name(caller, os.fsdecode(address[2:]))
-    if family not in _HOSTS:
+    if family not in HOST_IN_ADDRESS:
         return ""
-    host, port = _socket.inet_ntop(family, address[_HOSTS[family]]), int.from_bytes(address[2:4], "big")
+    host, port = _socket.inet_ntop(family, address[HOST_IN_ADDRESS[family]]), int.from_bytes(address[2:4], "big")
     if binds and not port:  # libraries do that to find out whether IPv6 works; a server goes on to listen()
         sockets = pod_processes.borrow_sockets([(caller.pid, caller.signed(0))])
         return "a port" if [sock for _, _, sock in sockets if sock.type == _socket.SOCK_DGRAM] else ""

@@ -1,6 +1,6 @@
 """Answers a job's seeks in the standard streams that stand for its caller's files (`inherited/redirections.py`).
 
-The filter notifies the shim, and needs no tracer.  So the job can still be debugged, and have parts.
+At home the filter notifies the shim, and needs no tracer.  Elsewhere the calls come through `shim/job_calls.py`.
 Every call but flock() is answered at once.  CRIU never sees the filter, and each new pod installs its own.
 """
 
@@ -15,7 +15,6 @@ from collections.abc import Callable
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.temp_files.home_search import DEPUTY
-from omcore.capture.tracing.agent import OWN_CALL
 from omcore.host.linux import call_trap, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
@@ -26,7 +25,6 @@ from omcore.shim.trapped import call_filter, stream_stats, table
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
 _FLOCK, _AT_EMPTY_PATH = X86_64["flock"], 0x1000
 _STATS = {"fstat": [], "newfstatat": [seccomp.bits(3, _AT_EMPTY_PATH)], "statx": [seccomp.bits(2, _AT_EMPTY_PATH)]}
-_NOT_OURS = [seccomp.within(5, 0, OWN_CALL - 1), seccomp.within(5, OWN_CALL + 1)]
 _MOST_WRITTEN = 16 << 20
 _BURST_S, _PAUSE_S = 0.01, 0.001
 _LARGEST = 1 << 62
@@ -57,13 +55,20 @@ class Seeks:
         """False while the output is so far behind that calls must wait."""
         return not any(isinstance(file, FileOutput) and file.is_behind for file in self._files.values())
 
-    def install(self, pids: list[int]) -> None:
-        """Give the stopped processes the filter."""
-        code = call_filter.for_only(seccomp.NOTIFY, _rows(list(self._files.values()), self._lockable))
+    def rows(self) -> dict[str, seccomp.Condition]:
+        """Return the calls to trap."""
+        return _rows(list(self._files.values()), self._lockable)
+
+    def write_note(self) -> None:
+        """Note in the pod which pipes stand for files."""
         os.makedirs(pod_processes.SEEKS_NOTE, exist_ok=True)
         for link, file in self._files.items():
             if not (isinstance(file, FileOutput) and file.appends):
                 os.makedirs(f"{pod_processes.SEEKS_NOTE}/{link}", exist_ok=True)
+
+    def install(self, pids: list[int]) -> None:
+        """Give the stopped processes a filter that notifies the shim."""
+        code = call_filter.for_only(seccomp.NOTIFY, self.rows())
         try:
             for pid in pids:
                 with AgentSession(pid) as agent:
@@ -92,17 +97,33 @@ class Seeks:
                 self.ready.unregister(listener)
                 os.close(listener)
                 continue
-            if not call or (answers and self._passes_on_lock(call)):
+            if not call or (answers and self.takes(call)):
                 continue
             try:
-                if answers:
-                    self._answer(call)
+                if answers and _NAMES.get(call.number) == "ftruncate":
+                    self._truncates()
             finally:
                 call.finish()
 
-    def _passes_on_lock(self, call: call_trap.TrappedCall) -> bool:
+    def is_for(self, call: call_trap.OpenCall) -> bool:
+        """Return whether `rows` has calls of this kind."""
+        return call.number in _NAMES or call.number in stream_stats.NAMES or call.number == _FLOCK
+
+    def takes(self, call: call_trap.OpenCall) -> bool:
+        """Finish a call on one of the streams, at once or when it has its lock.  Return False for any other call."""
+        if call.number == _FLOCK:
+            return self._passes_on_lock(call)
+        if (file := self._file_of(call)) is None:
+            return False
         try:
-            link = _link_of(call) if call.number == _FLOCK else ""
+            self._answer(call, file)
+        finally:
+            call.finish()
+        return True
+
+    def _passes_on_lock(self, call: call_trap.OpenCall) -> bool:
+        try:
+            link = _link_of(call)
         except OSError:
             return False  # the kernel names the error
         if channel := self._channels.get(link):
@@ -111,34 +132,29 @@ class Seeks:
             self._locks.add(call, file.number, file.written)
         elif file:
             self._locks.add(call, 0, 0)
-        elif link and (number := self._named.number_of(call.pid, _descriptor_of(call))) in self._lockable:
+        elif (number := self._named.number_of(call.pid, _descriptor_of(call))) in self._lockable:
             self._locks.add(call, number, 0)
         else:
             return False
         return True
 
-    def _answer(self, call: call_trap.TrappedCall) -> None:
-        name, file = _NAMES.get(call.number), self._file_of(call)
-        if name is None:
-            if file and call.number in stream_stats.NAMES:
-                self._show(call, file)
-        elif file is None:
-            if name == "ftruncate":
-                self._truncates()
+    def _answer(self, call: call_trap.OpenCall, file: FileInput | FileOutput) -> None:
+        if (name := _NAMES.get(call.number)) is None:
+            self._show(call, file)
         elif not isinstance(file, FileOutput):
             if name == "lseek":
                 call.answer(_seek(file, call))
         elif file.is_served:
             call.answer(_seek(file, call) if name == "lseek" else _change(file, name, call))
 
-    def _show(self, call: call_trap.TrappedCall, file: FileInput | FileOutput) -> None:
+    def _show(self, call: call_trap.OpenCall, file: FileInput | FileOutput) -> None:
         """Answer an fstat().  Programs would map a regular input, and seek over zeros in an output that appends."""
         if not isinstance(file, FileOutput):
             stream_stats.answer(call, file.size, None)
         elif file.is_served and not file.appends:
             stream_stats.answer(call, file.size, self._identities.get(file.number))
 
-    def _file_of(self, call: call_trap.TrappedCall) -> FileInput | FileOutput | None:
+    def _file_of(self, call: call_trap.OpenCall) -> FileInput | FileOutput | None:
         try:
             file = self._files.get(_link_of(call))
             if call.arguments[5] == table.FOR_WORKER:
@@ -167,16 +183,16 @@ def _rows(files: list[FileInput | FileOutput], lockable: list[int]) -> dict[str,
     rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs)) | {"lseek": on_any}
     rows = {name: [*when, [seccomp.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
     further: seccomp.Condition = [[]] if lockable else []  # a copy may have any number
-    rows["flock"] = [[*tests, marker] for tests in on_any + further for marker in _NOT_OURS]
+    rows["flock"] = on_any + further
     shown = call_filter.on_descriptors(inputs if all(file.appends for file in written) else inputs + outputs)
     return rows | {name: [[*tests, *more] for tests in shown] for name, more in _STATS.items() if shown}
 
 
-def _descriptor_of(call: call_trap.TrappedCall) -> int:
+def _descriptor_of(call: call_trap.OpenCall) -> int:
     return int(call.arguments[0]) & seccomp.ALL_BITS
 
 
-def _link_of(call: call_trap.TrappedCall) -> str:
+def _link_of(call: call_trap.OpenCall) -> str:
     return os.readlink(f"/proc/{call.pid}/fd/{_descriptor_of(call)}")
 
 
@@ -184,7 +200,7 @@ def _signed(argument: int) -> int:
     return argument - (argument >> 63 << 64)
 
 
-def _seek(file: FileInput | FileOutput, call: call_trap.TrappedCall) -> int:
+def _seek(file: FileInput | FileOutput, call: call_trap.OpenCall) -> int:
     offset, whence = _signed(call.arguments[1]), call.arguments[2] & seccomp.ALL_BITS
     if whence in (os.SEEK_DATA, os.SEEK_HOLE) and not 0 <= offset < file.size:
         return -errno.ENXIO
@@ -202,7 +218,7 @@ def _seek(file: FileInput | FileOutput, call: call_trap.TrappedCall) -> int:
     return position
 
 
-def _change(file: FileOutput, name: str, call: call_trap.TrappedCall) -> int:
+def _change(file: FileOutput, name: str, call: call_trap.OpenCall) -> int:
     if name in ("fsync", "fdatasync"):
         file.sync()
         return 0

@@ -10,7 +10,7 @@ import msgspec
 
 from omcore.capture import pod_processes
 from omcore.host.linux.call_numbers import X86_64
-from omcore.host.linux.call_trap import TrappedCall
+from omcore.host.linux.call_trap import OpenCall
 
 NAMES = {X86_64[name]: name for name in ("fstat", "newfstatat", "statx")}
 _STATX_BASIC = 0x7FF
@@ -39,7 +39,7 @@ def of_output(path: str, inode: int) -> Identity:
     return Identity(0, 0, stat.S_IFREG | 0o600)
 
 
-def answer(call: TrappedCall, size: int, identity: Identity | None) -> None:
+def answer(call: OpenCall, size: int, identity: Identity | None) -> None:
     """Show the pipe with this size and, if any, this identity.  A call that has a path is left to the kernel."""
     name = NAMES[call.number]
     try:

@@ -1,16 +1,18 @@
-"""What becomes of each system call of x86-64 in a worker.  Pure.
+"""What becomes of each system call of x86-64 in a worker, and in any job that is away from home.  Pure.
 
-A call that `host/linux/call_numbers.py` knows is local unless `TRAPPED` has it.  For any other call the worker returns
-to its job's node.
+A call that `host/linux/call_numbers.py` knows is local to a worker unless `TRAPPED` has it.  For any other call the
+worker returns to its job's node.
 
 CRIU makes calls inside the process that it saves, while nobody traces that for us.  None of those may be trapped.
 """
 
 from __future__ import annotations
 
+import _socket
 import os
 
 from omcore.host.linux.seccomp import ALL_BITS, ALWAYS, Condition, Test, bits, within
+from omcore.shim.view_calls import UNTRAPPED_ADDRESSES
 
 BY_DEPUTY, ON_OUTPUT, RETURNS, DEBUGS = "by the deputy", "on an output", "returns", "debugs"
 NEW_NAMESPACES = 0x7E020000
@@ -29,10 +31,11 @@ TO_AN_END: Condition = [
 FOR_WORKER = 0x6F6D7677
 """The sixth argument of a call of `ON_OUTPUT` that a deputy makes for its worker.  The job's filter traps that."""
 _OF_ANOTHER = [[within(0, 1)]]
-_NOT_TO_CRIU = [[within(2, 0, 52)], [within(2, 60)]]  # by the length of its socket's name
+_NOT_TO_CRIU = [[within(2, 0, UNTRAPPED_ADDRESSES.start - 1)], [within(2, UNTRAPPED_ADDRESSES.stop)]]
 _PROT_WRITE, _MAP_SHARED, _MAP_ANONYMOUS = 2, 1, 0x20
 _PROT_EXEC = 4  # CRIU maps its code shared
 _F_SETFL, _RWF_APPEND, _S_IFIFO, _CLONE_UNTRACED = 4, 0x10, 0o010000, 0x800000
+_PR_SET_SECCOMP = 22
 
 TRAPPED: dict[str, tuple[str, Condition]] = {
     "getppid": (BY_DEPUTY, ALWAYS),
@@ -74,6 +77,24 @@ TRAPPED: dict[str, tuple[str, Condition]] = {
     "ptrace": (DEBUGS, ALWAYS),
     "clone": (DEBUGS, [[Test(0, _CLONE_UNTRACED | NEW_NAMESPACES, 1, ALL_BITS)]]),  # for the latter it returns
 }
+
+FOR_HOME: dict[str, Condition] = {
+    name: TRAPPED[name][1] for name in ("connect", "sendto", "flock", "inotify_add_watch", "mmap")
+}
+"""The calls that may need the home of a job or a worker: see `home_rules.py`."""
+CREATING: dict[str, Condition] = {
+    "open": [[bits(1, os.O_CREAT | os.O_RDWR)]],
+    "openat": [[bits(2, os.O_CREAT | os.O_RDWR)]],
+}
+"""Trapped as well on a node with network file systems, to know which mapped files there are the job's own."""
+ABOUT_TRAPS: dict[str, Condition] = {
+    "ptrace": ALWAYS,
+    "clone": [[bits(0, _CLONE_UNTRACED)]],
+    "seccomp": [[within(0, 0, 1)]],
+    "prctl": [[within(0, _PR_SET_SECCOMP, _PR_SET_SECCOMP)]],
+}
+"""The calls by which a job's programs trace each other, or set filters of their own."""
+HOST_IN_ADDRESS: dict[int, slice] = {_socket.AF_INET: slice(4, 8), _socket.AF_INET6: slice(8, 24)}
 
 LOOKS, OPENS, CHANGES = "looks", "opens", "changes"
 Place = tuple[int | None, int]

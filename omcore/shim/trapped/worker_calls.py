@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import errands, fuse_files, restarts
@@ -25,6 +24,7 @@ from omcore.shim.trapped import call_filter, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, DeputyCall, TrappedThread
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.distant import Distant
+from omcore.shim.trapped.home_calls import HELD, HomeCalls
 from omcore.shim.trapped.network_paths import NetworkPaths, NetworkUse
 from omcore.shim.trapped.outputs import Outputs
 from omcore.shim.trapped.relatives import Relatives
@@ -46,7 +46,8 @@ class TrappedCalls:
         self._relatives = Relatives(root, saved.group)
         self._outputs = Outputs(relay, saved.outputs)
         self._descriptors = self._outputs.descriptors(pod_processes.pids())
-        self._debugged = Debugged(self._filter(seccomp.NOTIFY), self.ready)
+        self.debugged = Debugged(lambda: self._filter(seccomp.NOTIFY), self.ready)
+        self._home: HomeCalls | None = None
         self._distant = Distant()
         flags = forwarder.flags
         self.network = None if flags is None else NetworkPaths(self._distant, relay, forwarder, flags, changed)
@@ -60,20 +61,19 @@ class TrappedCalls:
         self._fetching: dict[int, NetworkUse] = {}
         self._at_end: dict[int, Callable[[], None]] = {}
         self._restarts: dict[int, int] = {}
-        self._given_up: set[int] = set()  # to a debugger
 
     def _filter(self, action: int) -> bytes:
         return call_filter.build(action, self._descriptors, paths=self._forwarder.flags is not None)
 
-    def install(self, pids: list[int]) -> None:
-        """Give the restored, stopped processes the filter; raises SeizeError or OSError."""
+    def install(self, pids: list[int], home: HomeCalls | None = None) -> None:
+        """Give the restored, stopped processes the filter; raises SeizeError or OSError.  `home`: if they are away."""
+        self._home = home
+        if home:
+            home.rules.leaves_alone = lambda path: is_in_view(path) and not self._forwarder.places.lender
         if not all(map(call_filter.fits, pids)):
             raise ptrace.SeizeError("one of its processes cannot be given a seccomp filter")
-        code = self._filter(seccomp.TRACE)
         os.mkdir(pod_processes.TRAP_NOTE)
-        for pid in pids:
-            with AgentSession(pid) as agent:
-                call_filter.install(agent, code)
+        call_filter.install_in_all(pids, self._filter(seccomp.TRACE))
 
     def close(self) -> None:
         """Undo `install` for a copy that has been killed."""
@@ -96,38 +96,33 @@ class TrappedCalls:
         if caller.name == "clone" and caller.arguments[0] & table.NEW_NAMESPACES:
             kind = table.RETURNS
         if kind in (table.RETURNS, table.DEBUGS):
-            waits = self._must_return(caller) if kind == table.RETURNS else self._makes_way(caller)
+            waits = self._must_return(caller) if kind == table.RETURNS else self.debugged.make_way(caller)
         elif holding and kind == table.ON_OUTPUT:  # no output is sent meanwhile
             waits = True
         elif caller.name == "flock":
-            return self._lock(caller)
+            return self._lock(caller) if (verdict := self._for_home(caller)) is None else verdict
         else:
             judge = self._outputs if kind == table.ON_OUTPUT else self._relatives
             return self._forward(caller, judge.for_deputy(caller))
         if waits:
             caller.postpone()
-        return IS_POSTPONED if waits else self._use_paths(caller)
+            return IS_POSTPONED
+        return self._use_paths(caller) if (verdict := self._for_home(caller)) is None else verdict
 
-    def leaves(self, thread: int) -> None:
+    def leaves(self, thread: int) -> bool:
         """Handle a thread behind a call for which `enters` has said `RUNS_TO_ITS_END`."""
         if finish := self._at_end.pop(thread, None):
             finish()
+        return True
 
     def wants_stop(self, thread: int) -> bool:
         """Return whether a thread must stop for the tracer once more before it executes anything."""
-        return thread in self._restarts or thread in self._given_up
+        return thread in self._restarts or self.debugged.is_due(thread)
 
     def restart(self, thread: int) -> None:
         """Have the kernel restart the forwarded call that a stopped thread was in, if the server has asked for that."""
         if thread in self._restarts:
             restarts.restart(thread, self._restarts.pop(thread))
-
-    def gives_up(self, thread: int) -> bool:
-        """Return whether the tracer must let go of this held thread for a debugger."""
-        if thread not in self._given_up:
-            return False
-        self._given_up.remove(thread)
-        return self._debugged.prepare(thread)
 
     def ended(self, thread: int) -> None:
         """Forget the call of a thread that has ended, or whose ID another has taken by exec()."""
@@ -135,14 +130,15 @@ class TrappedCalls:
         self._at_end.pop(thread, None)
         self._fetching.pop(thread, None)
         self._restarts.pop(thread, None)
-        self._given_up.discard(thread)
+        self.debugged.ended(thread)
 
     def serve(self) -> list[tuple[int, int]]:
         """Handle what the worker's server has sent; return the threads that can be resumed, each with how."""
         answered = []
         for fd, _ in self.ready.poll(0):
             if fd != self._forwarder.errands:
-                self._debugged.serve(fd)
+                if call := self.debugged.take(fd):
+                    call.finish()
             elif not (message := errands.receive(fd)):
                 self.ready.unregister(fd)  # the server has ended, which ends the worker too
             elif message[0] == errands.RESTART:
@@ -197,10 +193,17 @@ class TrappedCalls:
         self._fetching[caller.thread] = use
         return self._ask(caller, errands.FETCH, list(map(os.fsencode, use.stale)))
 
-    def _makes_way(self, caller: TrappedThread) -> bool:
-        threads = self._debugged.in_the_way(caller)
-        self._given_up.update(filter(ptrace.try_interrupt, threads))
-        return bool(threads)
+    def _for_home(self, caller: TrappedThread) -> int | None:
+        """Hold or refuse a call that only the job's home can serve; None for any other."""
+        if self._home is None or caller.name not in table.FOR_HOME:
+            return None
+        error = self._home.error_for(caller.thread, self._home.rules.need(caller))
+        if error == HELD:
+            caller.postpone()
+            return IS_POSTPONED
+        if error:
+            caller.answer(-error)
+        return RUNS if error else None
 
     def _lock(self, caller: TrappedThread) -> int:
         """FUSE would lock a directory only in this kernel, so that call becomes an ioctl() for the server."""

@@ -7,19 +7,16 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import stat
 from collections.abc import Callable
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.descriptors import rings
-from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.temp_files.home_search import is_private, place_of
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
-from omcore.shim.trapped import call_filter, file_calls, table
+from omcore.shim.trapped import call_filter, file_calls
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, TrappedThread
-from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.bursts import Bursts
@@ -63,37 +60,28 @@ class Recorder:
         further: dict[str, seccomp.Condition],
         must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`further` calls are trapped for somebody else, because a job can have only one filter of ours.
+        """`further` calls are trapped for somebody else.
 
         While `must_wait` is true, no trapped call runs.
         """
-        self._conditions = further | {name: further.get(name, []) + ours for name, ours in _CONDITIONS.items()}
+        self.rows = call_filter.joined(further, _CONDITIONS)
         self._must_wait = must_wait
         self.remains: Remains | None = None  # of a task's first run
-        self.ready = select.epoll()  # readable when `serve` has work
         self.temporary = dict.fromkeys(temporary)  # what the job has made or written in /tmp and the like
         self.unprotected = ""  # says which file a restart could not put back
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
-        self._debugged = Debugged(self._filter(seccomp.NOTIFY), self.ready)
         self._last_directory = ""
         self._apart = apart
         self._mounts = os.readlink("/proc/self/ns/mnt")
-        self._given_up: set[int] = set()  # to a debugger
         self._running: dict[int, tuple[TrappedThread, FileCall, list[Record], range]] = {}  # by thread
         self._open: _Open | None = None
         self._is_everywhere = False
 
-    def _filter(self, action: int) -> bytes:
-        return call_filter.for_calls(action, self._conditions, file_calls.OF_I386)
-
     def install(self, pids: list[int]) -> None:
         """Give the stopped processes the filter.  They must be traced from then on, even if this has failed."""
-        code = self._filter(seccomp.TRACE)
         os.makedirs(pod_processes.TRAP_NOTE, exist_ok=True)
         try:
-            for pid in pids:
-                with AgentSession(pid) as agent:
-                    call_filter.install(agent, code)
+            call_filter.install_in_all(pids, call_filter.for_calls(seccomp.TRACE, self.rows, file_calls.OF_I386))
         except (ptrace.SeizeError, OSError) as error:
             failures.log(f"its file calls cannot be trapped: {error}")
         else:
@@ -160,8 +148,6 @@ class Recorder:
         """Handle a thread in front of a trapped call; raises SeizeError or OSError if it has been killed."""
         caller = TrappedThread(thread, _NAMES)
         action = file_calls.TRAPPED[caller.name][0] if caller.name else file_calls.ESCAPES
-        if action == table.DEBUGS:
-            return self._make_way(caller)
         if action == file_calls.ESCAPES:
             self._note_gap(f"it has called {caller.name or f'system call {caller.number}'}")
             return RUNS
@@ -214,24 +200,10 @@ class Recorder:
     def ended(self, thread: int) -> None:
         """Forget a thread that has ended."""
         self._running.pop(thread, None)
-        self._given_up.discard(thread)
 
-    def wants_stop(self, thread: int) -> bool:
-        """Return whether a thread must stop for the tracer once more before it executes anything."""
-        return thread in self._given_up
-
-    def gives_up(self, thread: int) -> bool:
-        """Return whether the tracer must let go of this held thread for a debugger."""
-        if thread not in self._given_up:
-            return False
-        self._given_up.remove(thread)
-        return self._debugged.prepare(thread)
-
-    def serve(self) -> None:
-        """Let the calls of debugged processes run."""
-        for fd, _ in self.ready.poll(0):
-            self._debugged.serve(fd)
-            self._note_gap("one of its programs was debugged")
+    def missed_debugged_call(self) -> None:
+        """Note a call of a process that the shim has left to a debugger."""
+        self._note_gap("one of its programs was debugged")
 
     def tick(self) -> int | None:
         """Do what is due; return the milliseconds until the next call, or None."""
@@ -292,13 +264,6 @@ class Recorder:
     def existing_temporary(self) -> list[str]:
         """Return what is left of the files and directories that the job has made in /tmp and the like."""
         return list(filter(os.path.lexists, self.temporary))[:MOST_TEMPORARY]
-
-    def _make_way(self, caller: TrappedThread) -> int:
-        if not (threads := self._debugged.in_the_way(caller)):
-            return RUNS
-        self._given_up.update(filter(ptrace.try_interrupt, threads))
-        caller.postpone()
-        return IS_POSTPONED
 
     def _note_gap(self, why: str) -> None:
         def write(now: _Open) -> None:

@@ -5,10 +5,12 @@ import socket
 
 import pytest
 
+from omcore.capture.tracing.holding import for_a_moment
 from omcore.forwarding.memory import directory, job_memory, keeper, real_files, regions, worker_memory
 from omcore.forwarding.memory.directory import BLOCK, GATHER, GIVE, RECALL, RELEASE, RELEASED, WANT
 from omcore.forwarding.memory.job_memory import JobMemory, MemoryLost
 from omcore.forwarding.memory.remap import CannotRemap
+from omcore.host.linux.thread_hold import ThreadHold
 from tests.forwarding.bench import PATIENCE_S, Bench, waiting
 
 FIRST, SECOND = (0, 0), (0, BLOCK)
@@ -121,7 +123,7 @@ def test_memory_is_not_paged_unless_all_its_users_are_known(bench, lent, count, 
     pid = bench.child(theirs)
     bench.patch(regions, "unpaged", lambda *_: {("/memfd:region", inode) for inode in range(count)})
     with pytest.raises(ValueError, match=words):
-        JobMemory(lambda: lent, list).admit([pid], None)
+        JobMemory(lambda: lent, list).admit([pid], lambda users: for_a_moment(ThreadHold(), users, None))
 
 
 @pytest.mark.parametrize("obstacle", [None, "a process runs", "a worker is away"])

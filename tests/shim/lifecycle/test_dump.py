@@ -49,7 +49,7 @@ def test_spooled_output_must_be_delivered_first(rig, call, pod_host, tmp_path):
 
 def test_a_second_filter_in_a_trapped_job_is_refused(rig, call, monkeypatch):
     rig.run()
-    rig.job.tracer.recorder = object()
+    rig.job.calls.recorder = object()
     monkeypatch.setattr(criu_calls, "filtered", lambda _: True)
     assert "is debugged, or has a seccomp filter" in rig.refusal("dump", **call)
 

@@ -19,10 +19,10 @@ def put(rig, path, value):
     ("state", "worker", "reason"),
     [
         (["job.tracer.catches"], False, TRACED_JOB[0]),
-        (["job.tracer.recorder", "job.tracer.deputy_files"], False, "its job seeks in its output file"),
-        (["job.tracer.recorder"], False, "calls on files are watched, as for checkpoints"),
+        (["job.calls.recorder", "job.calls.deputy_files"], False, "its job seeks in its output file"),
+        (["job.calls.recorder"], False, "calls on files are watched, as for checkpoints"),
         (["job.forwarder.pid"], False, "it belongs to a worker"),
-        (["job.tracer.trapped"], True, TRACED_WORKER[0]),
+        (["job.tracer._answers"], True, TRACED_WORKER[0]),
         (["pod.parts._memory.leases.files"], False, "it would get a copy of /dev/shm"),
     ],
 )

@@ -18,9 +18,8 @@ def recording(rig):
 
 @pytest.fixture
 def trap(rig):
-    trap = rig.job.tracer.recorder = recorder.Recorder([], [], {})
+    trap = rig.job.calls.recorder = recorder.Recorder([], [], {})
     yield trap
-    trap.ready.close()
     if trap.journal:
         trap.journal.close()
 

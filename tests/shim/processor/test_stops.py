@@ -47,9 +47,9 @@ def test_a_thread_that_does_not_stop_is_given_up(space, clock):
 
 def test_tracing_is_not_paused_while_cpuid_would_still_fault(space):
     pid, tracer = space.cat().pid, module.Tracer(lambda: None)
-    tracer.threads[pid] = pid
+    tracer.threads[pid], tracer._answers = pid, instructions.CpuidAnswers(1)
     with pytest.raises(ptrace.SeizeError):
-        tracer.pause()
+        tracer.pause([pid])
 
 
 class Thread:
@@ -73,10 +73,11 @@ class Thread:
 
 
 def trap(**answers):
-    """A recorder, or the trapped calls of a worker, with these answers and otherwise no wishes."""
-    names = "leaves", "gives_up", "wants_stop", "speeds_up", "restart", "enters"
+    """The trapped calls of a job or a worker, with these answers and otherwise no wishes."""
+    names = "leaves", "wants_stop", "stays_stopped", "restart", "enters"
     methods = {name: lambda *_, name=name: answers.get(name, False) for name in names}
-    return SimpleNamespace(**methods, intercepts=lambda _: answers.get("intercepts"))
+    debugged = SimpleNamespace(gives_up=lambda _: answers.get("gives_up", False))
+    return SimpleNamespace(**methods, is_set=True, debugged=debugged)
 
 
 @pytest.fixture
@@ -85,7 +86,7 @@ def thread(space, monkeypatch):
 
 
 def test_a_call_that_the_recorder_holds_back_does_not_run(thread):
-    thread.tracer.recorder = trap(intercepts=IS_POSTPONED)
+    thread.tracer.job_calls.recorder = SimpleNamespace(intercepts=lambda _: IS_POSTPONED)
     assert thread.after(TRAPPED) == ""
 
 
@@ -110,11 +111,11 @@ def test_a_loader_that_is_spared_cpuid_is_followed_call_by_call(thread, monkeypa
 @pytest.mark.parametrize(("recorded", "outcome"), [(True, "runs"), (False, "steps")])
 def test_the_end_of_a_recorded_call_is_not_taken_for_one_of_the_loader(thread, monkeypatch, recorded, outcome):
     monkeypatch.setattr(loader, "has_asked_processor", lambda _: False)
-    thread.tracer.catches, thread.tracer.recorder = True, trap(leaves=recorded)
+    thread.tracer.catches, thread.tracer.job_calls = True, trap(leaves=recorded)
     assert thread.after(IN_CALL) == outcome
 
 
-@pytest.mark.parametrize("owner", ["trapped", "recorder"])
+@pytest.mark.parametrize("owner", ["trapped", "job_calls"])
 @pytest.mark.parametrize(("gives_up", "outcome"), [(False, "runs"), (True, "free")])
 def test_a_thread_is_left_to_a_debugger_at_its_next_stop(thread, owner, gives_up, outcome):
     setattr(thread.tracer, owner, trap(gives_up=gives_up))

@@ -146,7 +146,7 @@ def test_only_a_new_debugger_of_a_traced_process_makes_the_shim_let_go(space, st
     worker, traced, free = start(), hold(space.cat().pid), space.cat().pid
     assert worker.enters("ptrace", ptrace.SEIZE, free) == RUNS
     assert worker.enters("ptrace", ptrace.CONT, traced) == RUNS
-    assert not worker.calls.gives_up(traced)
+    assert not worker.calls.debugged.gives_up(traced)
     assert worker.enters("ptrace", ptrace.SEIZE, traced) == IS_POSTPONED
     assert worker.calls.wants_stop(traced)
 
@@ -157,12 +157,12 @@ def test_the_calls_of_a_debugged_process_run_without_a_tracer(space, tmp_path):
     no_new_privileges = "import ctypes; ctypes.CDLL(None).prctl(38, 1, 0, 0, 0)"
     process = space.python(no_new_privileges, then="os.read(0, 1); os.rmdir('empty')", cwd=tmp_path)
     with select.epoll() as ready:
-        debugged = Debugged(call_filter.for_calls(seccomp.NOTIFY, {"rmdir": [[]]}), ready)
+        debugged = Debugged(lambda: call_filter.for_calls(seccomp.NOTIFY, {"rmdir": [[]]}), ready)
         assert debugged.prepare(hold(process.pid))
         ptrace.release(process.pid)
         process.stdin.write(b"!")
         ((listener, _),) = ready.poll(20)
-        debugged.serve(listener)
+        debugged.take(listener).finish()
         assert process.wait() == 0
         os.close(listener)
     assert not (tmp_path / "empty").exists()

@@ -6,6 +6,7 @@ import pytest
 
 from omcore.capture.temp_files import home_search
 from omcore.host.linux import ptrace
+from omcore.shim.job_calls import JobCalls
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END
 from omcore.shim.undo_log import records
 from omcore.shim.undo_log.recorder import Recorder
@@ -44,7 +45,6 @@ def job(space, work, tmp_path, monkeypatch):
         os.mkdir(place)
     job = Job(Trap(space, cwd=work), work)
     yield job
-    job.recorder.ready.close()
     if job.recorder.journal:
         job.recorder.journal.close()
 
@@ -65,8 +65,7 @@ def test_a_change_is_recorded_before_it_is_made(job, call, result, kinds):
 
 def test_a_call_is_held_back_while_the_job_must_wait(job):
     recorder = Recorder([], [], {}, must_wait=lambda: True)
-    with recorder.ready:
-        assert recorder.intercepts(job.trap.at("open", "old", os.O_WRONLY).thread) == IS_POSTPONED
+    assert recorder.intercepts(job.trap.at("open", "old", os.O_WRONLY).thread) == IS_POSTPONED
 
 
 @pytest.mark.parametrize(
@@ -94,7 +93,10 @@ def test_temporary_files_are_listed_even_before_the_first_checkpoint(job, tmp_pa
 
 def test_a_debugger_waits_until_the_shim_has_let_go(space, job):
     traced = hold(space.cat().pid)
-    assert job.makes("ptrace", ptrace.CONT, traced) == RUNS
-    assert not job.recorder.gives_up(traced)
-    assert job.makes("ptrace", ptrace.SEIZE, traced) == IS_POSTPONED
-    assert job.recorder.wants_stop(traced)
+    calls = JobCalls()
+    calls.recorder = job.recorder
+    with calls.ready:
+        assert calls.enters(job.trap.at("ptrace", ptrace.CONT, traced).thread, holding=False) == RUNS
+        assert not calls.debugged.gives_up(traced)
+        assert calls.enters(job.trap.at("ptrace", ptrace.SEIZE, traced).thread, holding=False) == IS_POSTPONED
+        assert calls.wants_stop(traced)

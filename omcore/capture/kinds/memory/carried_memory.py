@@ -45,7 +45,7 @@ class CarriedMemory:
         `trapped`: it has omview's own seccomp filter.
         """
         pids = [task.pid for task in found]
-        trapped = trapped or os.path.exists(pod_processes.SEEKS_NOTE)
+        trapped = trapped or any(map(os.path.exists, (pod_processes.SEEKS_NOTE, pod_processes.FILTERS_NOTE)))
         needed = trapped or (self._rootless and (thorough or nameless.any_in(pids)))
         if needed or (self._trap_helps(pids, thorough) and not filtered(found)):
             self._lookups = Lookups(root, self._rootless, thorough, trapped)

@@ -150,7 +150,7 @@ class Operations:
             case wire.Fetch():
                 entries = list(self._fetch(loan, directory, call.names))
             case wire.Create():
-                entries = self._create(loan, directory, call, grant)
+                return self._create(loan, directory, call, grant)
             case wire.Make() | wire.Link() | wire.Remove():
                 self._tree.check_change(directory, call.name)
                 self._change_name(loan.peer, directory, call)
@@ -246,22 +246,25 @@ class Operations:
             raise
         self._tree.add(file)
 
-    def _create(self, loan: Loan, directory: Handle, call: wire.Create, grant: str) -> list[Entry]:
+    def _create(self, loan: Loan, directory: Handle, call: wire.Create, grant: str) -> Answer:
         os.umask(call.umask)
         self._tree.check_change(directory, call.name or b"-")
         name = call.name or b""
-        self._register(loan.peer, call.handle, file := self._create_or_open(directory, name, call), grant)
+        file, existed = self._create_or_open(directory, name, call)
+        self._register(loan.peer, call.handle, file, grant)
         self._loans.forget_name(loan, name)
         self._loans.drain()
         made = Entry(b"", self._facts(loan.peer, file))
-        return [made, self._entry(loan, directory, name)] if name else [made]
+        entries = (made, self._entry(loan, directory, name)) if name else (made,)
+        return Answer(facts=self._facts(loan.peer, directory), entries=entries, existed=existed)
 
-    def _create_or_open(self, directory: Handle, name: bytes, call: wire.Create) -> Handle:
+    def _create_or_open(self, directory: Handle, name: bytes, call: wire.Create) -> tuple[Handle, bool]:
+        """Return the open file, and whether it was there before."""
         how = os.O_CREAT | os.O_EXCL if name else os.O_TMPFILE | call.flags & os.O_EXCL
         for _ in range(_MOST_RACES):
             try:
                 fd = os.open(name or b".", call.flags & _PASSED | how, stat.S_IMODE(call.mode), dir_fd=directory.fd)
-                return self._tree.adopt(fd, directory, name)
+                return self._tree.adopt(fd, directory, name), False
             except FileExistsError:
                 if call.flags & os.O_EXCL:
                     raise
@@ -270,7 +273,7 @@ class Operations:
                 opened.callback(os.close, (found := self._tree.enter(directory, name)).fd)
                 if not (call.may_exist and is_regular(found.key) and found.key[0] == directory.key[0]):
                     break
-                return msgspec.structs.replace(found, fd=self._reopen(found, call.flags))
+                return msgspec.structs.replace(found, fd=self._reopen(found, call.flags)), True
         raise failure(errno.ESTALE)  # the node's kernel looks again, and opens what is there
 
     def _change_name(self, peer: Peer, directory: Handle, call: wire.Make | wire.Link | wire.Remove) -> None:
@@ -406,10 +409,18 @@ def _write(fd: int, call: wire.Write) -> None:
         page = call.data[at : at + _PAGE]
         before = call.before[at : at + len(page)].ljust(len(page), b"\0")
         runs = changed_runs(before, page)
-        if len(runs) > _MOST_RUNS and os.pread(fd, len(page), call.offset + at) == before:
-            runs = [(runs[0][0], runs[-1][1])]
+        present = os.pread(fd, len(page), call.offset + at).ljust(len(page), b"\0") if runs else before
+        if present == before:
+            runs = [(runs[0][0], runs[-1][1])] if len(runs) > _MOST_RUNS else runs
+        elif any(_is_changed_twice(before[a:b], present[a:b], page[a:b], call.again) for a, b in runs):
+            raise failure(wire.SAME_BYTES)
         for start, end in runs:
             write_all(fd, page[start:end], call.offset + at + start)
+
+
+def _is_changed_twice(before: bytes, present: bytes, wanted: bytes, may_be_written: bool) -> bool:
+    """Even an equal value is a conflict: both machines may have added one to a counter."""
+    return present != before and not (may_be_written and present == wanted)
 
 
 def changed_runs(before: bytes, after: bytes) -> list[tuple[int, int]]:

@@ -10,6 +10,7 @@ from functools import partial
 from omcore.files.service.view.loop import Loop
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
+from omcore.shim.view_calls import UNTRAPPED_ADDRESSES
 
 _OPENS = {NATIVE[name]: at for name, at in (("open", 1), ("openat", 2), ("creat", 1), ("openat2", 2)) if name in NATIVE}
 
@@ -32,6 +33,12 @@ async def is_opening(loop: Loop, thread: int) -> bool:
         return True
     number, arguments = call
     return number in _OPENS and (number == NATIVE["openat2"] or not arguments[_OPENS[number]] & os.O_PATH)
+
+
+async def is_connecting_untrapped(loop: Loop, thread: int) -> bool:
+    """Return whether a thread looks a name up for a connect() that its pod's filter lets pass."""
+    number, arguments = await _call_of(loop, thread) or (-1, [])
+    return number == NATIVE["connect"] and arguments[2] & 0xFFFFFFFF in UNTRAPPED_ADDRESSES
 
 
 async def bytes_being_written(loop: Loop, thread: int) -> int:

@@ -1,5 +1,6 @@
 """Notices locks on directories.  FUSE keeps those in the node's kernel, where they exclude no other machine.
 
+A trapped job returns home before it takes one.  This guards the others: those on ARM, and debugged or 32-bit programs.
 No request tells of one, but all that a job does under it is a request.  So while a job has a directory open, its
 descriptors are read before each of its changes, and before it opens anything unless it is listing that directory.
 They are also read from time to time.

@@ -15,7 +15,7 @@ from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.callers import bytes_being_written
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import KernelRequest
-from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle
+from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle, inode
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
@@ -251,6 +251,8 @@ class Files:
         self._nodes.learn(answer.facts)
         handle = self._add(node := self._nodes.learn(answer.entries[0].facts), flags, call.thread, number)
         handle.guest, handle.at_home = guest, True
+        if not answer.existed:
+            guest.note_created(call.mount.device, inode(call.mount, node.volume, node.facts.key[1]), node.facts.key)
         if node.twin and flags & os.O_TRUNC:
             node.twin.cut(0)
         call.undo.append(partial(self._close, handle))

@@ -9,10 +9,12 @@ import time
 from collections.abc import Callable
 
 from omcore.files.service.view.loop import Loop
-from omcore.files.service.wire import failure
-from omcore.host.linux import procfs
+from omcore.files.service.wire import SAME_BYTES, Key, failure
+from omcore.host.linux import procfs, syscalls
+from omcore.shim.view_calls import NOTICED_SIGNAL
 
 _REMEMBER_S = 1.0  # no thread's number is used again so soon
+_MOST_CREATED = 10_000
 _SIGNALED = 0x400  # PF_SIGNALED
 
 
@@ -27,6 +29,13 @@ class Guest:
         self.last_restored = 0  # its handles up to this number were opened by its restore
         self.unsafe: dict[int, int] = {}  # by volume, its last change that a power cut at home could undo
         self.erased: set[bytes] | None = set()  # at the top of home's /tmp, by reboots; None: any name may be
+        self.created: dict[tuple[str, int], Key] = {}  # its latest new files, by the device and inode that it sees
+
+    def note_created(self, device: str, inode: int, key: Key) -> None:
+        """Remember a file that the job has created."""
+        self.created[device, inode] = key
+        if len(self.created) > _MOST_CREATED:
+            del self.created[next(iter(self.created))]
 
     def lose(self, reason: str) -> None:
         """Let nothing of this job continue."""
@@ -34,6 +43,8 @@ class Guest:
 
     def fail_late(self, what: str, number: int | None) -> None:
         """Lose the job, which takes a write for done that has failed."""
+        if number == SAME_BYTES:
+            self.lose(f"it has changed the same bytes of the mapped file {what} as a program on another machine")
         self.lose(f"{what} could not be written at home: {os.strerror(number or errno.EIO)}")
 
 
@@ -85,6 +96,14 @@ class Guests:
     def is_restore(self, thread: int) -> bool:
         """Return whether a thread only opens again what its job has had open."""
         return bool(self.restoring) and self._pod_of(thread) in self.restoring
+
+    def stop_for_shim(self, thread: int) -> bool:
+        """Stop a thread for its shim as it leaves its call, if the shim serves its trapped calls and it has a job."""
+        status, pod = procfs.status_or_empty(thread), self._pod_of(thread)
+        if not pod or pod in self.restoring or (status.get("TracerPid"), status.get("Seccomp")) != (str(pod), "2"):
+            return False
+        syscalls.queue_signal(int(status["Tgid"]), thread, NOTICED_SIGNAL)
+        return True
 
     def _pod_of(self, thread: int) -> int:
         if (now := time.monotonic()) > self._forget_at:

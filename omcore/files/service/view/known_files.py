@@ -85,7 +85,7 @@ class KnownFile:
         self.removed = False  # a directory that home has removed
         self.suspect = False  # it has changed, and its stamp may not show that
         self.contested = False  # another machine has written to it since it was opened
-        self.ours = self.mounted = False  # a named pipe that a job on this node has made; the top of a mount
+        self.ours = self.mounted = False  # a pipe or socket that a job on this node has made; the top of a mount
 
     @property
     def volume(self) -> int:
@@ -389,7 +389,7 @@ class Nodes:
         """
         node.known[call.mount] = node.known.get(call.mount, 0) + 1
         call.undo.append(partial(self.forget, call.mount, node, 1))
-        if not lent or (stat.S_ISFIFO(node.facts.mode) and not node.ours):
+        if not lent or (node.is_channel and not node.ours):
             term_s = 0.0
         elif held or self.of(call).facts.old:
             term_s, node.long_term = fuse.FOR_EVER if held else LONG_TERM_S, time.monotonic()

@@ -293,6 +293,8 @@ class View:
         guest = self._guests.find(call.grant)
         guest.used = self._used
         match call:
+            case view_calls.AskOwnFile():
+                return Reply(is_own=self._is_own(guest, call)), []
             case view_calls.Attach():
                 passed = await self._attach(guest, pid, call)
             case view_calls.Begin():
@@ -319,6 +321,12 @@ class View:
                 guest.abandoned = True
                 guest.lose("it was given up")
         return Reply(standing=self._standing(guest), counts=self._counts()), passed
+
+    def _is_own(self, guest: Guest, file: view_calls.AskOwnFile) -> bool:
+        key = guest.created.get((file.device, file.inode))
+        if key is None or (node := self._nodes.by_key.get(key)) is None or not node.handles:
+            return False  # another file may have got its number
+        return not any(locked is node and holder.owner is not None for locked, holder in self._locks.holders())
 
     def _lasts(self, guest: Guest, outward: bool) -> bool:
         """Return whether the barrier that has just ended holds until the next request, pod or session."""

@@ -29,10 +29,11 @@ from omcore.files.service.wire import BLOCK
 from omcore.forwarding import fuse
 from omcore.host.linux import file_calls, procfs, syscalls
 from omcore.shim import view_calls
+from omcore.shim.view_calls import MOUNT_NAME
 from omcore.types import Account
 
 MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
-_STAGE, _NAME = "/tmp", "omview-home"
+_STAGE = "/tmp"
 _MOST_TOUCHES = 100
 _STOCK = 400  # more than the mounts of a view
 _VIEW_ENDED, _ABORT_S = signal.SIGUSR1, 1.0
@@ -68,7 +69,9 @@ class Mounter:
     def device_at(self, path: bytes) -> str:
         """Return the device of the latest mount for this path, or "" if that has been detached."""
         point = _STAGE + os.fsdecode(path).rstrip("/")
-        found = [mount.device for mount in procfs.mounts(self._pid) if (mount.point, mount.source) == (point, _NAME)]
+        found = [
+            mount.device for mount in procfs.mounts(self._pid) if (mount.point, mount.source) == (point, MOUNT_NAME)
+        ]
         return found[-1] if found else ""
 
 
@@ -99,7 +102,7 @@ def _take_orders(orders: int, points: list[str], refusal: int) -> None:
 def _abort(points: list[str]) -> None:
     """Either way may be closed: the first needs fusectl, and the second root or a recent kernel."""
     for mount in procfs.mounts():
-        if mount.source == _NAME and mount.point in map(os.path.normpath, points):
+        if mount.source == MOUNT_NAME and mount.point in map(os.path.normpath, points):
             with contextlib.suppress(OSError):
                 write_setting(f"/sys/fs/fuse/connections/{mount.device.partition(':')[2]}", "abort", "1")
     for point in sorted(points, reverse=True):
@@ -150,7 +153,7 @@ def _answer(caller: int, points: list[str], refusal: int) -> None:
 
 def _perform(what: int, path: str, points: list[str]) -> list[int]:
     if what == MOUNT:
-        device = fuse.mount(_NAME, path, BLOCK, _devices.pop() if _devices else None)
+        device = fuse.mount(MOUNT_NAME, path, BLOCK, _devices.pop() if _devices else None)
         points.append(path)
         return [device]
     if what == COPY:

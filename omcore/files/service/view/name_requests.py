@@ -12,7 +12,7 @@ from functools import partial
 import msgspec
 
 from omcore.files.service import wire
-from omcore.files.service.view.callers import is_opening
+from omcore.files.service.view.callers import is_connecting_untrapped, is_opening
 from omcore.files.service.view.directories_in_use import DirectoriesInUse
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import KernelRequest
@@ -25,6 +25,7 @@ from omcore.files.service.view.names_ahead import NamesAhead
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 from omcore.host.linux import file_calls
+from omcore.shim.view_calls import NOTICED_ERROR
 
 Entries = list[tuple[bytes, int, int, int]]
 _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << n for n in range(9))
@@ -155,10 +156,22 @@ class NameRequests:
         way = directory, name
         reply = self._nodes.entry(call, node, way in node.names, held=self.points.will_hold(way, call.thread))
         if stat.S_ISFIFO(node.facts.mode) and not node.ours and await is_opening(self._loop, call.thread):
-            # The other end of anybody else's may be on another machine, and both would wait for ever.
-            await self._link.ask(node.volume, wire.ClaimPipe(node.place()), self._guests.of(call.thread))
-            node.ours = True
+            await self._claim_pipe(node, call.thread)
+        is_foreign_socket = stat.S_ISSOCK(node.facts.mode) and not node.ours
+        needs_home = is_foreign_socket and await is_connecting_untrapped(self._loop, call.thread)
+        if needs_home and self._guests.stop_for_shim(call.thread):
+            raise failure(NOTICED_ERROR)
         return reply
+
+    async def _claim_pipe(self, pipe: KnownFile, thread: int) -> None:
+        """The other end of another's pipe may be at home: see `omcore/shim/trapped/noticed_calls.py`."""
+        try:
+            await self._link.ask(pipe.volume, wire.ClaimPipe(pipe.place()), self._guests.of(thread))
+        except OSError as error:
+            if error.errno == errno.EOPNOTSUPP and self._guests.stop_for_shim(thread):
+                raise failure(NOTICED_ERROR) from error
+            raise
+        pipe.ours = True
 
     def is_known(self, call: KernelRequest) -> bool:
         """Return whether a request only asks again for a name whose term is over."""

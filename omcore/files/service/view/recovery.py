@@ -100,6 +100,8 @@ class Recovery:
                 asked.guest.lose(
                     "its home's file server has ended during a change, which may or may not have been made"
                 )
+            if asked.sent and isinstance(asked.call, wire.Write):
+                asked.call = msgspec.structs.replace(asked.call, again=True)
             asked.sent = False
         for node, holder in self._locks.holders():  # nothing shows whether another program has had the lock meanwhile
             holder.guest.lose(f"it has lost its lock on {node.shown()} while its home's file server was down")

@@ -1,0 +1,139 @@
+"""Brings a job home that is held in front of a call which works only there, and keeps it there.  Runs at the home.
+
+Its runner repeats the question each second.  So whatever may pass needs no answer: the job waits, and asks again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from omcore.common.text import clean
+from omcore.errors import OmError, PeerUnreachable
+from omcore.host.linux.net import listeners
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.migrate import Migrator
+from omcore.preflight.file_numbers import changed_numbers
+from omcore.protocol import requests
+from omcore.protocol.home_needs import HomeAnswer, HomeNeed
+from omcore.protocol.messages import NeedsHome, StaysAway
+from omcore.types import BY_HOME, JobId, NodeId, replace
+
+_FORGOTTEN_S = 3.0
+_MOST_FAILURES = 3  # of moves that met a bad moment; a held job may never leave that moment
+
+
+class _Wait:
+    """One job's wait for its return."""
+
+    def __init__(self) -> None:
+        self.heard = 0.0
+        self.is_served = False
+        self.failures = 0
+        self.note = ""
+
+
+class Returns:
+    """Answers `NeedsHome`.  `returned` is told of each job that has come home for that."""
+
+    def __init__(
+        self, jobs: Jobs, settings: JobSettings, migrator: Migrator, returned: Callable[[HomeJob], None]
+    ) -> None:
+        self._jobs, self._context, self._settings, self._migrator = jobs, jobs.context, settings, migrator
+        self._returned = returned
+        self._waits: dict[JobId, _Wait] = {}
+
+    def heard(self, home: HomeJob, sender: NodeId, message: NeedsHome) -> None:
+        """Serve a runner's question, unless that is under way."""
+        if sender != home.runner or home.end is not None:
+            return
+        wait = self._waits.setdefault(home.id, _Wait())
+        wait.heard = self._context.now()
+        if not wait.is_served:
+            wait.is_served = True
+            self._context.spawn(self._serve(home, sender, message, wait))
+
+    def tick(self, now: float) -> None:
+        """Forget the jobs that wait no longer."""
+        for job, wait in list(self._waits.items()):
+            if not wait.is_served and now - wait.heard > _FORGOTTEN_S:
+                del self._waits[job]
+                if wait.note and (home := self._jobs.homes.get(job)) and home.note == wait.note:
+                    self._say(home, "")
+
+    async def _serve(self, home: HomeJob, runner: NodeId, message: NeedsHome, wait: _Wait) -> None:
+        serial, need = message.question.serial, message.question.need
+        try:
+            if need.depends_on_listener and not await asyncio.to_thread(_has_listener, need):
+                self._context.post(runner, StaysAway(home.id, HomeAnswer(serial)))
+            elif obstacle := await self._obstacle(home, need, wait):
+                self._context.post(runner, StaysAway(home.id, HomeAnswer(serial, obstacle)))
+                self._explain(home, "error", f"it could not return home to {need.words}. {obstacle}")
+        finally:
+            wait.is_served, wait.heard = False, self._context.now()
+
+    async def _obstacle(self, home: HomeJob, need: HomeNeed, wait: _Wait) -> str:
+        """Try the return, and give the reason if it is impossible."""
+        family = self._jobs.ancestry(home)[::-1]
+        away = [one for one in family if one.runner != self._context.me and one.end is None]
+        if any(one.moving or one.files_stall or one.hearing.view() for one in away):
+            return ""
+        try:
+            for one in away:
+                self._migrator.refuse_if_bound(one, self._context.me)
+            if self._context.settings.drain:
+                self._wait_visibly(home, need, wait)
+                return ""
+            for one in away:  # a part may need what its job has, so that comes too
+                await self._bring(one, need)
+        except PeerUnreachable:
+            return ""
+        except OmError as error:
+            wait.failures += 1
+            may_pass = any(one.moving for one in away) or (error.transient and wait.failures < _MOST_FAILURES)
+            return "" if may_pass or home.end is not None else clean(f"{error.text} {error.hint}".strip(), 1000)
+        return ""
+
+    async def _bring(self, home: HomeJob, need: HomeNeed) -> None:
+        # Whoever is about to lock or watch a directory has it open, which looks like a walk through a tree.
+        accept = (changed_numbers.CODE,) if need.kind in ("lock", "watch") else ()
+        move = requests.Migrate(home.id, "home", accept=("tcp_listen", *accept))
+        result = await self._migrator.migrate(move, BY_HOME)
+        home.write_down(replace(home.meta, needs_home=need.words))
+        self._returned(home)
+        self._explain(home, "back", f"it has returned home to {need.words}, and stays there")
+        if home.end is None:
+            self._settings.tell(home)
+        for code, loss in zip(result.loss_codes, result.losses, strict=True):
+            if code not in accept:
+                self._notify(home, f"it had to return home to {need.words}. {loss}.")
+
+    def _wait_visibly(self, home: HomeJob, need: HomeNeed, wait: _Wait) -> None:
+        name = self._context.info.name
+        note = f"it waits to {need.words} at its home, which is drained: omview undrain {name}"
+        if wait.note != note:
+            wait.note = note
+            self._say(home, note)
+            self._notify(home, note)
+
+    def _explain(self, home: HomeJob, kind: str, text: str) -> None:
+        """Keep a sentence for `omview jobs` and `omview why`."""
+        if home.note != text:
+            self._context.cluster.event(kind, home.meta.name, text, private=True)
+            self._say(home, text)
+
+    def _notify(self, home: HomeJob, text: str) -> None:
+        self._jobs.ancestry(home)[-1].terminal.tell(requests.Notice(f"{home.meta.name}: {text}"))
+
+    def _say(self, home: HomeJob, note: str) -> None:
+        if home.end is None:
+            home.note = note
+            self._context.changed()
+
+
+def _has_listener(need: HomeNeed) -> bool:
+    if need.kind == "abstract":
+        return listeners.at_abstract_name(need.subject)
+    return need.subject.isdigit() and listeners.at_port(need.kind, int(need.subject))

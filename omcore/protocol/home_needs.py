@@ -1,0 +1,52 @@
+"""What a job on another node can do only at its home: see `omcore/shim/trapped/home_rules.py`."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping"]
+LONGEST_SUBJECT = 300
+_WORDS: dict[Kind, str] = {
+    "socket": "reach the socket {}",
+    "abstract": "reach the socket @{}",
+    "tcp": "reach port {} of localhost",
+    "udp": "reach UDP port {} of localhost",
+    "pipe": "open the named pipe {}",
+    "lock": "lock the directory {}",
+    "watch": "watch {}",
+    "mapping": "share the mapped file {}",
+}
+
+
+class HomeNeed(msgspec.Struct, frozen=True):
+    """What a held call is about to do.  `subject` is a path, a port's number, or an abstract name."""
+
+    kind: Kind
+    subject: Annotated[bytes, msgspec.Meta(max_length=LONGEST_SUBJECT)]
+
+    @property
+    def depends_on_listener(self) -> bool:
+        """Whether the call needs home only if a program listens there."""
+        return self.kind in ("abstract", "tcp", "udp")
+
+    @property
+    def words(self) -> str:
+        """The need as words that follow "to", such as "lock the directory /x"."""
+        name = self.subject.decode(errors="replace")
+        return _WORDS[self.kind].format("".join(letter if letter.isprintable() else "?" for letter in name))
+
+
+class HomeQuestion(msgspec.Struct, frozen=True):
+    """Asks to bring a job home."""
+
+    serial: int
+    need: HomeNeed
+
+
+class HomeAnswer(msgspec.Struct, frozen=True):
+    """Says that a job stays where it is: for an `obstacle`, or else because nobody listens at its home."""
+
+    serial: int
+    obstacle: Annotated[str, msgspec.Meta(max_length=1000)] = ""

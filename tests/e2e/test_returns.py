@@ -1,0 +1,327 @@
+"""A job on another node returns home for a call that works only there, and stays away for all others."""
+
+import contextlib
+import itertools
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.lab.cluster import SECONDS
+from tests.support.lab.making import lab_of_three
+from tests.support.waiting import wait_for
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.slow,
+    pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="no FUSE"),
+    pytest.mark.skipif(os.uname().machine != "x86_64", reason="calls are trapped only on x86-64"),
+]
+MEET = Path(__file__).parent / "programs/meet.py"
+NUMBERS = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def hosts(shared):
+    shutil.copy(MEET, shared)
+    yield from lab_of_three(shared, own=(shared / "own-returns",))
+
+
+class Program:
+    """`meet.py`, as a job or plainly."""
+
+    def __init__(self, words):
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+
+    def begin(self, line):
+        self.process.stdin.write(f"{line}\n")
+        self.process.stdin.flush()
+
+    def value(self):
+        return self.process.stdout.readline().strip()
+
+    def __call__(self, line):
+        self.begin(line)
+        return self.value()
+
+    def end(self):
+        """Return the status and the errors."""
+        _, errors = self.process.communicate(timeout=SECONDS)
+        return self.process.returncode, errors
+
+
+class Meeting:
+    """A directory, a plain program in it at home, and jobs."""
+
+    def __init__(self, hosts, top):
+        self.hosts, number = hosts, next(NUMBERS)
+        self.name, self.port, self.directory = f"meet{number}", 21000 + number, f"{top}/{number}"
+        self.programs = []
+        assert hosts.on("node1", "mkdir", "-p", f"{self.directory}/in").returncode == 0
+        self.home = self.plain("node1")
+
+    def words(self, node, *command):
+        return self.hosts.words(node, "sh", "-c", 'cd "$0" && exec "$@"', self.directory, *command)
+
+    def plain(self, node, *before):
+        self.programs.append(Program(self.words(node, *before, "python3", f"{self.hosts.shared}/meet.py")))
+        return self.programs[-1]
+
+    def job(self, *options, node="node2", before=()):
+        job = self.plain("node1", "omview", "run", "--name", self.name, "--on", node, *options, "--", *before)
+        assert job("node()") == node
+        return job
+
+    def run(self, *words, **options):
+        return subprocess.run(self.words("node1", *words), capture_output=True, text=True, timeout=180, **options)
+
+    def omview(self, *words):
+        done = self.hosts.omview("node1", *words)
+        return done.stdout + done.stderr
+
+    def close(self):
+        self.hosts.end_jobs()
+        for program in self.programs:
+            if program.process.returncode is None:
+                program.end()
+
+
+@pytest.fixture
+def meeting(hosts):
+    with contextlib.closing(Meeting(hosts, hosts.shared / "own-returns")) as meeting:
+        yield meeting
+
+
+@pytest.fixture
+def on_network_disk(hosts):
+    if hosts.mounted is None:
+        pytest.skip("no disk that is mounted as from a file server")
+    with contextlib.closing(Meeting(hosts, hosts.mounted)) as meeting:
+        yield meeting
+
+
+def reaches_server(meeting, job, address, kind="socket.SOCK_STREAM"):
+    meeting.home(f"listen({address!r}, {kind})")
+    assert job(f"send({address!r}, {kind})") == "2"
+    assert meeting.home("receive(kept[0])") == "42"
+
+
+def waits_for_lock(meeting, job):
+    assert meeting.home("lock('in')") == "locked"
+    assert job("lock('in', fcntl.LOCK_SH | fcntl.LOCK_NB)") == "EAGAIN"
+
+
+def hears_of_file(meeting, job):
+    watching = job("watch('in')")
+    meeting.home("os.mkdir('in/new')")
+    assert job(f"created({watching})") == "new"
+
+
+def writes_to_pipe(meeting, job):
+    meeting.home("os.mkfifo('pipe')")
+    meeting.home.begin("open('pipe').read()")
+    assert job("os.write(fd := os.open('pipe', os.O_WRONLY), b'42'), os.close(fd)") == "(2, None)"
+    assert meeting.home.value() == "42"
+
+
+def shares_memory(meeting, job):
+    meeting.home("kept.append(mapped('counter', os.O_CREAT))")
+    job("kept.append(mapped('counter')), kept[0].write(b'42')")
+    assert meeting.home("kept[0][:2]") == "42"
+
+
+MEETINGS = {
+    "socket": lambda meeting, job: reaches_server(meeting, job, "door"),
+    "long socket": lambda meeting, job: reaches_server(meeting, job, "d" * 54),
+    "datagram": lambda meeting, job: reaches_server(meeting, job, "door", "socket.SOCK_DGRAM"),
+    "abstract": lambda meeting, job: reaches_server(meeting, job, f"\0{meeting.name}"),
+    "port": lambda meeting, job: reaches_server(meeting, job, meeting.port),
+    "udp": lambda meeting, job: reaches_server(meeting, job, meeting.port, "socket.SOCK_DGRAM"),
+    "lock": waits_for_lock,
+    "watch": hears_of_file,
+    "pipe": writes_to_pipe,
+    "mapping": shares_memory,
+}
+
+
+@pytest.mark.parametrize("kind", MEETINGS)
+def test_a_call_that_needs_home_is_made_there(meeting, kind):
+    job = meeting.job()
+    MEETINGS[kind](meeting, job)
+    assert job("node()") == "node1"
+    assert job.end() == (0, "")
+
+
+@pytest.mark.parametrize("kind", ["socket", "pipe"])
+@pytest.mark.parametrize("options", [(), ("--checkpoint", "1h")])
+def test_a_job_that_was_moved_returns_and_says_why(meeting, kind, options):
+    job = meeting.job(*options, node="node1")
+    meeting.hosts.migrate(meeting.name, "node2")
+    MEETINGS[kind](meeting, job)
+    assert job("node()") == "node1"
+    wait_for(lambda: "has returned home to" in meeting.omview("why", meeting.name))
+
+
+@pytest.mark.parametrize("kind", ["lock", "watch", "mapping"])
+def test_a_shared_disk_is_homes_too(on_network_disk, kind):
+    job = on_network_disk.job()
+    assert job("mapped('own', os.O_CREAT).write(b'42'), node()") == "(2, 'node2')"
+    MEETINGS[kind](on_network_disk, job)
+    assert job("node()") == "node1"
+
+
+@pytest.mark.parametrize("kind", ["watch", "lock", "mapping"])
+def test_what_a_job_holds_is_judged_before_it_leaves(meeting, kind):
+    call, said, status = {
+        "watch": ("watch('in')", "would not hear what other programs do", 1),
+        "lock": ("lock('in')", "has locked the directory", 1),
+        "mapping": ("kept.append(mapped('old'))", "is lost if another machine changes the same bytes", 0),
+    }[kind]
+    meeting.home("mapped('old', os.O_CREAT).close()")
+    job = meeting.job(node="node1")
+    job("kept.append(mapped('new', os.O_CREAT))")
+    assert "same bytes" not in meeting.omview("can-move", meeting.name)
+    job(call)
+    moved = meeting.hosts.omview("node1", "migrate", meeting.name, "node2")
+    assert said in moved.stdout + moved.stderr
+    assert (bool(moved.returncode), job("node()")) == ((True, "node1") if status else (False, "node2"))
+
+
+def test_what_the_job_has_made_itself_keeps_it_away(meeting):
+    job = meeting.job()
+    for address in ("door", "\0door", meeting.port):
+        meeting.home(f"listen({address!r})" if address != "door" else "0")
+        assert job(f"(server := listen({address!r})) and send({address!r}) and receive(server)") == "42"
+    assert job("mapped('new', os.O_CREAT).write(b'42')") == "2"
+    assert job("os.mkfifo('pipe') or os.write(os.open('pipe', os.O_RDWR), b'42')") == "2"
+    assert job("lock('/dev/shm'), watch('/dev/shm') > 0") == "('locked', True)"
+    assert job("node()") == "node2"
+    assert job.end() == (0, "")
+
+
+@pytest.mark.parametrize("options", [(), ("--checkpoint", "1h")])
+def test_a_mapping_that_only_reads_keeps_a_job_away(meeting, options):
+    meeting.home("mapped('old', os.O_CREAT).write(b'42')")
+    job = meeting.job(*options)
+    assert job("mmap.mmap(os.open('old', os.O_RDONLY), 0, prot=mmap.PROT_READ)[:2]") == "42"
+    assert job("node()") == "node2"
+
+
+def test_a_new_file_that_the_job_locks_is_meant_for_others(meeting):
+    job = meeting.job()
+    job("fcntl.lockf(os.open('table', os.O_RDWR | os.O_CREAT), fcntl.LOCK_SH)")
+    assert job("mapped('table', os.O_CREAT).write(b'42'), node()") == "(2, 'node1')"
+
+
+def test_a_port_at_which_home_does_not_listen_is_the_nodes(meeting):
+    job = meeting.job()
+    assert job(f"send({meeting.port})") == "ECONNREFUSED"
+    meeting.programs.append(
+        beside := Program(meeting.hosts.words("node2", "python3", f"{meeting.hosts.shared}/meet.py"))
+    )
+    beside(f"listen({meeting.port})")
+    assert job(f"send({meeting.port}), node()") == "(2, 'node2')"
+    assert beside("receive(kept[0])") == "42"
+    reaches_server(meeting, job, meeting.port)
+
+
+def test_a_job_that_may_not_return_gets_errors_and_is_told_why(meeting):
+    job = meeting.job("--not", "node1")
+    meeting.home(f"listen('door'), listen({meeting.port}), os.mkfifo('pipe'), mapped('rows', os.O_CREAT).close()")
+    calls = "send('door')", f"send({meeting.port})", "lock('in')", "watch('in')", "open('pipe', 'w')"
+    assert [job(call) for call in calls] == ["ECONNREFUSED", "ECONNREFUSED", "ENOLCK", "ENOSPC", "EACCES"]
+    assert job("mapped('rows').write(b'42'), node()") == "(2, 'node2')"
+    assert "could not return home to" in meeting.omview("why", meeting.name)
+    status, errors = job.end()
+    assert (status, len(errors.splitlines())) == (0, len(calls))
+    assert f"only at its home can the job lock the directory {meeting.directory}/in, so that fails." in errors
+    assert "'not node1' forbids it" in errors
+
+
+def test_a_job_waits_for_a_drained_home(meeting):
+    job = meeting.job()
+    meeting.omview("drain", "node1")
+    try:
+        job.begin("lock('in'), node()")
+        wait_for(lambda: "which is drained" in meeting.hosts.jobs()[meeting.name]["note"])
+        assert meeting.hosts.jobs()[meeting.name]["moves"] == 0
+    finally:
+        meeting.omview("undrain", "node1")
+    assert job.value() == "('locked', 'node1')"
+
+
+def test_a_job_is_lost_if_home_changes_the_same_bytes_of_its_mapped_file(meeting):
+    job = meeting.job()
+    job("kept.append(mapped('counter', os.O_CREAT)), kept[0].write(b'0'), kept[0].flush()")
+    meeting.home("kept.append(mapped('counter')), kept[0].seek(9), kept[0].write(b'x')")
+    assert job("kept[0].write(b'1'), kept[0].flush()") == "(1, None)"
+    # A line for the job would bring home's change with it.  So the job waits for a name instead.
+    waits = "os.mkdir('ready'), any(iter(lambda: os.path.exists('go'), None))"
+    job.begin(f"kept[0][2], {waits}, kept[0].write(b'2'), kept[0].flush()")
+    wait_for(lambda: meeting.home("os.path.exists('ready')") == "True")
+    meeting.home("kept[0].seek(2), kept[0].write(b'2'), os.mkdir('go')")
+    status, errors = job.end()
+    assert status
+    assert f"changed the same bytes of the mapped file {meeting.directory}/counter" in errors
+
+
+STORM = """
+import fcntl, mmap, os, signal, socket, sys
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)
+server = socket.create_server(("127.0.0.1", 0))
+with open("own", "w+b") as own:
+    own.truncate(4096)
+    for _ in range(500):
+        with socket.create_connection(server.getsockname()) as client, server.accept()[0]:
+            client.getpeername()
+        mmap.mmap(own.fileno(), 0).close()
+        os.lseek(1, 0, os.SEEK_CUR)
+fcntl.flock(os.open("in", os.O_RDONLY), fcntl.LOCK_EX) if server.close() is None else None
+signal.setitimer(signal.ITIMER_REAL, 0)
+print(socket.gethostname())
+"""
+
+
+def test_no_trapped_call_fails_in_a_storm_of_signals(meeting):
+    done = meeting.run("sh", "-c", 'omview run --on node2 -- python3 -c "$0" >out; cat out', STORM)
+    assert (done.stdout, done.stderr) == ("node1\n", "")
+
+
+SANITIZED = '#include <stdio.h>\nint main(void) { return puts("clean") < 0; }'
+
+
+@pytest.mark.skipif(not shutil.which("gcc"), reason="no gcc")
+def test_a_sanitizer_can_trace_its_program_although_the_output_is_a_file(meeting):
+    assert meeting.run("gcc", "-fsanitize=address", "-xc", "-", input=SANITIZED).returncode == 0
+    done = meeting.run("sh", "-c", "omview run --on node2 -- ./a.out >out && cat out")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "clean\n", "")
+
+
+def test_the_pid_of_a_job_at_home_lives_outside_it(meeting):
+    job = meeting.job(node="node1")
+    check = f"os.kill({job('os.getpid()')}, 0)"
+    assert meeting.home(check) == "None"
+    job.end()
+    wait_for(lambda: meeting.home(check) == "ESRCH")
+
+
+def test_a_part_brings_its_job_home(meeting):
+    job = meeting.job(before=("sh", "-c", '"$@"; uname -n', "sh"))
+    meeting.hosts.migrate(f"{meeting.name}/{job('os.getpid()')}", "node3")
+    assert job("node()") == "node3"
+    MEETINGS["socket"](meeting, job)
+    assert job("node()") == "node1"
+    assert job.process.communicate(timeout=SECONDS) == ("node1\n", "")
+
+
+def test_after_two_returns_the_rest_of_a_list_runs_at_home(meeting):
+    lines = "".join(f"uname -n >{n}.began; flock in uname -n >{n}.ended\n" for n in range(5))
+    done = meeting.run("omview", "run", "--on", "node2", "-j", "1", "--each", "-", input=lines)
+    assert done.returncode == 0, done.stderr
+    assert meeting.run("sh", "-c", "cat *.began").stdout.split() == ["node2"] * 2 + ["node1"] * 3
+    assert meeting.run("sh", "-c", "cat *.ended").stdout.split() == ["node1"] * 5
