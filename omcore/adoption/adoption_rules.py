@@ -16,6 +16,7 @@ from omcore.adoption import shells
 from omcore.adoption.deputy_program import job_behind
 from omcore.adoption.hints import AS_JOB, NEXT_TIME
 from omcore.capture.temp_files.home_search import PLACES, place_of
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.procfs import DELETED
@@ -236,7 +237,7 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
     for path in (*inside, *findings.directories, *(mapped.path for mapped in findings.mapped)):
-        if path.startswith(_PRIVATE) and not is_on_disks(path):
+        if path.startswith(_PRIVATE) and not is_on_disks(path) and place_of(path) not in OF_HOME:
             yield Check.refusal("run_private", f"It uses {clean(path, 120)}, and /run is private to each job", AS_JOB)
             break
 

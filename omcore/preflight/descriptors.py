@@ -12,7 +12,7 @@ from omcore.capture.compare import databases
 from omcore.capture.kinds.descriptors import listings
 from omcore.capture.pod_processes import borrow
 from omcore.capture.temp_files.home_search import place_of
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.host.linux import io_uring, kcmp, procfs, ptrace
 from omcore.host.linux.kernel import eventfd
 from omcore.host.linux.procfs import DELETED
@@ -165,7 +165,7 @@ class Descriptors:
         flags = int(info.get("flags", "0"), 8)
         if flags & os.O_PATH:
             found.hold("fd path", who)
-        elif key == "fd file" and place_of(path) not in ("", LOCKS):
+        elif key == "fd file" and place_of(path) not in ("", *OF_HOME):
             self.scratch.add(((s.st_dev, s.st_ino), path))
         elif key == "fd file" and flags & os.O_APPEND and flags & os.O_ACCMODE:
             self.logs.add(((s.st_dev, s.st_ino), path))

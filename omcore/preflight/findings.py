@@ -12,7 +12,7 @@ from functools import cache
 from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
 from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode
-from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files import run_places
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.forwarding.holdings import SERVER, is_worker
@@ -244,7 +244,7 @@ class _Examination:
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
         self._cgroup = control_groups(root)
         if found.in_pod:
-            found.own_locks = run_lock.is_own(f"/proc/{root}/root")
+            found.own_in_run = run_places.own(f"/proc/{root}/root")
             found.private = private_files(root, _name(root), mounts)
             if not found.rootless and b" omview-run " in mounts:
                 for path in losses.own_mounts(root, mounts):

@@ -106,7 +106,7 @@ class Findings(msgspec.Struct):
     databases: list[str] = []  # of SQLite, open for writing
     highest_pid: int = 0  # in the job's PID namespace
     asked: list[Asked] = []  # scheduling settings that the destination should provide
-    own_locks: bool = False  # its /run/lock is a part of the pod's own /run
+    own_in_run: tuple[str, ...] = ()  # of /run/lock and /run/user, those that are a part of the pod's own /run
     private: list[Holding] = []  # files in the pod's own /run, which stays behind
     worker: bool = False  # its calls on what it shares are forwarded, or would be: see `forwarding`
     trapped: bool = False  # it would be a worker whose calls are trapped: see `shim/trapped`

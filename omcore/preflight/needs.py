@@ -18,7 +18,7 @@ import msgspec
 
 from omcore.capture.nfs.network_mounts import refresh
 from omcore.capture.temp_files.home_search import RUN, place_of
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.common.text import clean
 from omcore.forwarding import fuse
 from omcore.forwarding.holdings import is_in_view
@@ -108,6 +108,7 @@ class Needs(msgspec.Struct, frozen=True):
     deleted: tuple[str, ...] = ()  # a deleted file that it has open, for each place like /tmp
     leased: tuple[str, ...] = ()  # some of the files on which it has a lease
     meetings: tuple[Meeting, ...] = ()
+    own_in_run: tuple[str, ...] = ()  # as in `Findings`
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -127,7 +128,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
             )
 
     def follows(path: str) -> bool:
-        return (findings.worker and is_in_view(path)) or (findings.own_locks and place_of(path) == LOCKS)
+        return (findings.worker and is_in_view(path)) or place_of(path) in findings.own_in_run
 
     local = [path for path in findings.directories if not follows(path)]
     wanted = {path: file for path, file in wanted.items() if not follows(path)}
@@ -173,6 +174,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         deleted=_one_in_each_place(file.path for file in findings.files if file.deleted),
         leased=tuple(dict.fromkeys(clean(path, 200) for path in findings.leases))[:_SHOWN],
         meetings=meetings,
+        own_in_run=findings.own_in_run,
     )
 
 
@@ -203,11 +205,11 @@ def copied_shared_files(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]
             yield Check.warning(row.code, text, row.hint, loss=True)
 
 
-def unserved_locks(needs: Needs) -> Iterator[Check]:
-    """Refuse a job that needs something in /run/lock of a node that is not its home."""
+def unserved_in_run(needs: Needs) -> Iterator[Check]:
+    """Refuse a job that needs something in /run/lock or /run/user of a node that is not its home."""
     paths = (*(file.path for file in needs.files), *needs.directories)
-    if path := next((path for path in paths if place_of(path) == LOCKS), ""):
-        text = f"{needs.name} uses {clean(path, 200)}, and would not have its home's {LOCKS} there"
+    if path := next((path for path in paths if place_of(path) in OF_HOME), ""):
+        text = f"{needs.name} uses {clean(path, 200)}, and would not have its home's {place_of(path)} there"
         yield Check.refusal("locks", text, "To keep the file and its lock at home, add: --files home.")
 
 
@@ -218,7 +220,7 @@ def copied_databases(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
     """
     row = row_of("sqlite_copy")
     for path in needs.databases:
-        if place_of(path) in (*apart, RUN):
+        if place_of(path) in (*apart, RUN, *needs.own_in_run):
             text = row.text.format(owner=needs.name, thing=clean(path, 200))
             yield Check.refusal(row.code, text, row.hint, row.transient)
 

@@ -2,7 +2,7 @@
 
 The node's view (`omcore.files.service`) hands the pod a copy of its mounts.  It runs outside the pod, where the job
 cannot see or stop it.  The places of the job's table that are the node's are mounted over home's; without a table
-these are /proc, /dev, /sys and /run without /run/lock.  This node's CRIU appears below /run.
+these are /proc, /dev, /sys and /run without /run/lock and /run/user.  This node's CRIU appears below /run.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.capture.kinds.descriptors.home_locks import HomeLock
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import syscalls
 from omcore.shim import held_locks, mixed_root, view_calls
@@ -35,7 +35,7 @@ class HomeRoot:
         """Call it before the pod's masks hide the view's socket."""
         codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
         self._criu, self._grant = home.criu, home.grant
-        self._at_home, self._on_node = home.at_home or ["/", LOCKS], home.on_node or _OWN
+        self._at_home, self._on_node = home.at_home or ["/", *OF_HOME], home.on_node or _OWN
         self._passages = list(home.passages)
         self.names = home.names
         self._attach = view_calls.Attach(self._grant, home.independent, home.mounts)

@@ -16,8 +16,8 @@ import msgspec
 
 from omcore.capture.pod_processes import MOUNTS_NOTE
 from omcore.capture.temp_files import places as scratch
-from omcore.capture.temp_files import run_lock
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files import run_places
+from omcore.capture.temp_files.run_places import LOCKS, USERS
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import tap
 from omcore.host.linux.removable import DISKS
@@ -145,8 +145,8 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
         own_root.replace_tmp()
     files = ShippedFiles(config.files)
     shown = _shown_of_run(config.linked, at_home.names if at_home else None)
-    if not config.away and run_lock.identity():
-        shown.append(LOCKS)
+    if not config.away:
+        shown += filter(run_places.identity, run_places.OF_HOME)
     _mounts(config.masks, uid, shown)
     confirm(config, "masks", "away")
     if config.apart:
@@ -241,9 +241,11 @@ def _mounts(masks: list[str], uid: int, shown: list[str]) -> None:
         os.close(fd)
     syscalls.mount("omview-run", "/run", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755")
     usual = os.umask(0o022)  # a job of root may become another user
+    os.mkdir(USERS)
+    os.mkdir(run_places.runtime_directory(uid), 0o700)
     for path, fd in kept:
         if stat.S_ISDIR(os.fstat(fd).st_mode):
-            os.makedirs(path)
+            os.makedirs(path, exist_ok=True)
         else:
             os.makedirs(os.path.dirname(path), exist_ok=True)
             os.mknod(path)
@@ -256,8 +258,6 @@ def _mounts(masks: list[str], uid: int, shown: list[str]) -> None:
         os.mkdir(LOCKS)
         _mask(LOCKS, mode=0o111)  # whoever can open a directory can lock it
     os.umask(usual)
-    os.makedirs(f"/run/user/{uid}", 0o755)
-    os.chmod(f"/run/user/{uid}", 0o700)
     flags = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
     syscalls.mount("proc", "/proc", "proc", flags)
     _terminals()

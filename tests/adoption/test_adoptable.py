@@ -202,7 +202,7 @@ def test_what_cannot_be_twice_for_a_moment() -> None:
     found = Findings(4242, locks=[Holding("sleep 4242", "/tmp/lock")])
     found.sockets.append(Sock("sleep 4242", "unix", local="@door"))
     found.sockets.append(Sock("sleep 4242", "tcp", "listen", "0.0.0.0:80", port=80))
-    found.directories.append("/run/user/0")
+    found.directories.append("/run/daemon")
     checks = list(replaceable(surroundings(), found))
     assert [check.code for check in checks] == ["socket", "socket_file", "port", "run_private"]
     assert [check.fatal for check in checks] == [True, False, False, True]  # ports are shared

@@ -310,6 +310,34 @@ def test_the_pid_of_a_job_at_home_lives_outside_it(meeting):
     wait_for(lambda: meeting.home(check) == "ESRCH")
 
 
+@pytest.fixture
+def login(hosts):
+    """A directory as logind makes it, at home alone."""
+    place = f"/run/user/{os.getuid()}"
+    mounted = hosts.on("node1", "sh", "-c", f"mkdir -p {place} && mount -t tmpfs -o mode=700 login {place}")
+    assert mounted.returncode == 0, mounted.stderr
+    yield place
+    hosts.on("node1", "sh", "-c", f"umount -l {place} && rm -r /run/user")
+
+
+@pytest.mark.parametrize("start", ["node1", "node2"])
+def test_the_directory_of_the_login_is_homes(login, meeting, start):
+    meeting.home(f"os.chdir({login!r}), open('input', 'w').write('7'), open('krb5cc', 'w').write('ticket')")
+    meeting.home("kept.append(open('busy', 'w')), fcntl.flock(kept[0], fcntl.LOCK_EX)")
+    job = meeting.job(node=start)
+    assert job(f"os.chdir({login!r}) or open('input').read()") == "7"
+    job("kept.append(open('output', 'wb', 0)), kept[0].write(b'4')")
+    meeting.hosts.migrate(meeting.name, "node3")
+    assert job("kept[0].write(b'2'), node()") == "(1, 'node3')"
+    assert meeting.home("open('output').read()") == "42"
+    assert job("lock('busy', fcntl.LOCK_EX | fcntl.LOCK_NB)") == "EAGAIN"
+    assert job("open('krb5cc').read()") == "EACCES"
+    meeting.home("kept.clear()")
+    MEETINGS["socket"](meeting, job)
+    assert job("kept[0].write(b'!'), node()") == "(1, 'node1')"
+    assert meeting.home("open('output').read()") == "42!"
+
+
 def test_a_part_brings_its_job_home(meeting):
     job = meeting.job(before=("sh", "-c", '"$@"; uname -n', "sh"))
     meeting.hosts.migrate(f"{meeting.name}/{job('os.getpid()')}", "node3")

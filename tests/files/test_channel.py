@@ -162,11 +162,11 @@ def test_no_request_reaches_what_is_hidden(caller, tmp_path):
 
 
 @pytest.mark.skipif(not os.path.isdir("/run/lock"), reason="no /run/lock")
-def test_of_run_only_the_directory_for_locks_is_served(caller):
-    run = caller.place(Path("/run"))
-    assert [entry.name for entry in caller.ask(wire.List(run, ())).entries] == [b"lock"]
-    names = os.listdir(b"/run")
-    assert [name for name in names if caller.ask(wire.Look(run, name)).entries[0].facts] == [b"lock"]
+def test_of_run_only_the_directories_for_locks_and_users_are_served(caller):
+    run, names = caller.place(Path("/run")), set(os.listdir(b"/run"))
+    served = names & {b"lock", b"user"}
+    assert {entry.name for entry in caller.ask(wire.List(run, ())).entries} == served
+    assert {name for name in names if caller.ask(wire.Look(run, name)).entries[0].facts} == served
 
 
 def test_odd_requests_are_answered_and_show_no_secret(caller, tmp_path):

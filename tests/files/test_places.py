@@ -56,6 +56,12 @@ def test_run_lock_is_home_s_without_making_a_job_depend_on_its_home():
     assert not at_home(cluster(locks=(5, 1)), Work(ANN), "/run/lock")
 
 
+def test_run_user_is_home_s_without_making_a_job_depend_on_its_home():
+    found = begun(machine("a", NFS, users=(5, 1)), machine("b", NFS))
+    assert at_home(found, Work(ANN), "/run", "/run/user/1", "/run/lock/x") == ["/run/user/1"]
+    assert table_for(found, Work(ANN)).independent
+
+
 def test_equal_numbers_prove_a_disk_only_on_one_kernel():
     assert not laptop().is_shared(ANN)
     assert begun(machine("a"), machine("a")).is_shared(ANN)

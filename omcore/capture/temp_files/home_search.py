@@ -11,18 +11,18 @@ from collections.abc import Callable, Container, Iterable, Iterator
 
 from omcore.capture import task_line
 from omcore.capture.stored import Row
-from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files import run_places
 from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.listings import KINDS, LONG_PATH, NEVER, Listings, entries_of
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
 
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"
-"""Each pod has a private /run, even at home.  For /run/lock see `run_lock.py`."""
-LIVE = (*PLACES, LOCKS, "/run/user")
+"""Each pod has a private /run, even at home.  For /run/lock and /run/user see `run_places.py`."""
+LIVE = (*PLACES, *OF_HOME)
 """The directories of its job that a worker sees live."""
 DEPUTY, DEPUTIES_SOCKET = "/run/omview-deputy", "/run/omview-deputies"
 """The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
@@ -35,7 +35,7 @@ PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
 IMAGES_PREFIX = ".omview-images-"
 """Begins the directory in which a save is being written, which may be in one of the job's."""
-_ALL_PLACES = (*PLACES, LOCKS, RUN)
+_ALL_PLACES = (*PLACES, *OF_HOME, RUN)
 _EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS, IN_JOB)
 _LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-", ".omview-undo")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
@@ -116,12 +116,12 @@ class TempFile:
 
 def check(path: str) -> None:
     """Raise ValueError unless a path is normalised and below /tmp, /var/tmp, /dev/shm or /run."""
-    if os.path.normpath(path) != path or (place_of(path) in ("", path) and path != LOCKS) or "\0" in path:
+    if os.path.normpath(path) != path or (place_of(path) in ("", path) and path not in OF_HOME) or "\0" in path:
         raise ValueError(f"the image names {path!r}")
 
 
 def place_of(path: str) -> str:
-    """Return which of /tmp, /var/tmp, /dev/shm, /run/lock and /run contains a path, or ""."""
+    """Return which of /tmp, /var/tmp, /dev/shm, /run/lock, /run/user and /run contains a path, or ""."""
     if not path.startswith(_ALL_PLACES) or is_on_disks(path):  # asked for each mapping of each process
         return ""
     return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
@@ -130,7 +130,7 @@ def place_of(path: str) -> str:
 def is_private(path: str, apart: Iterable[str]) -> bool:
     """In a pod, which has the directories `apart` to itself: return whether no other program sees this path."""
     place = place_of(path)
-    return place in (*apart, RUN) or (place == LOCKS and run_lock.is_own())
+    return place in (*apart, RUN) or (place in OF_HOME and run_places.is_own(place))
 
 
 def used_by(pids: Iterable[int]) -> set[str]:
@@ -334,8 +334,9 @@ def survey(apart: Iterable[str], wanted: TempSelection, root: str = "") -> Itera
 
     `root`: put before each path.
     """
-    # A look at home's /run/lock would make the job depend on its home.
-    yield from _all(root, RUN, but=() if run_lock.is_own(root) else (os.path.basename(LOCKS),))
+    # A look at home's directories in /run would make the job depend on its home.
+    homes = {os.path.basename(place) for place in OF_HOME if not run_places.is_own(place, root)}
+    yield from _all(root, RUN, but=homes)
     wanted.listings.hear()
     for place in PLACES:
         if place in apart:

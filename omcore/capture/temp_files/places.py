@@ -12,7 +12,7 @@ import os
 import stat
 from collections.abc import Iterable
 
-from omcore.capture.temp_files import on_disk, run_lock
+from omcore.capture.temp_files import on_disk, run_places
 from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.home_search import PLACES, TempFile, TempSelection, is_private, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, boot_of, read, read_with_earlier, write_list
@@ -135,8 +135,8 @@ class Scratch:
         try:
             entries, self._history, self._earlier = read_with_earlier(fd)
             self._boot_of_home = boot_of(fd)
-            if any(place_of(entry.path) == run_lock.LOCKS for entry in entries):
-                run_lock.make_own()
+            for place in {place_of(entry.path) for entry in entries}.intersection(run_places.OF_HOME):
+                run_places.make_own(place)
             own = [entry for entry in entries if is_private(entry.path, self.apart)]
             ours = {os.getegid(), *os.getgroups()}
             self._groups = {entry.path: entry.gid for entry in own if os.geteuid() and entry.gid not in ours}

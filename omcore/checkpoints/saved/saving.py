@@ -14,8 +14,7 @@ from typing import NamedTuple
 from omcore.capture import saved_streams
 from omcore.capture.criu_images import read_relay
 from omcore.capture.nfs import image as network_paths
-from omcore.capture.temp_files.home_search import PLACES, RUN
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.home_search import LIVE, PLACES, RUN
 from omcore.checkpoints.recovery.files import image_files, open_files
 from omcore.checkpoints.recovery.files.saved_files import some
 from omcore.checkpoints.recovery.files.spares import SYSTEM
@@ -72,7 +71,7 @@ class SavedPiece(NamedTuple):
     @property
     def private(self) -> tuple[str, ...]:
         """The scratch directories that this job or part does not share with the node."""
-        return (*PLACES, LOCKS) if self.pod.is_worker else self.apart
+        return LIVE if self.pod.is_worker else self.apart
 
 
 class FileSaver:

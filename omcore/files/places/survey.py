@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files import run_places
 from omcore.capture.temp_files.home_search import PLACES, paths_in, place_of
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places import in_use, kernel_mark, witnesses
@@ -74,7 +74,7 @@ def home_directory(uid: int) -> str:
 
 
 def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
-    """Describe this machine, without touching any file system but those of / and /run/lock."""
+    """Describe this machine, without touching any file system but those of /, /run and /run/lock."""
     mounts = {one.point: one for one in procfs.mounts() if _counts(one)}
     nearest = sorted(mounts.values(), key=lambda one: (one.point.count("/"), one.point))[:MOST_MOUNTS]
     with os.scandir("/") as entries:
@@ -87,7 +87,8 @@ def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
         tops=tops,
         mounts=tuple(Disk(one.point, one.kind, _export(one), "ro" in one.options) for one in nearest),
         own_paths=tuple(os.path.normpath(path) for path in own_paths),
-        locks=run_lock.identity(),
+        locks=run_places.identity(run_places.LOCKS),
+        users=run_places.identity(run_places.USERS),
     )
     numbers = [(one.id, one.device, os.fsencode(one.root)) for one in nearest]
     return replace(found, stamp=_digest(msgspec.msgpack.encode((found, numbers))), kernel_mark=kernel_mark.own())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import LOCKS, OF_HOME
 from omcore.files.places.proof import Proof
 from omcore.protocol.messages.disks import DIRECTORY, FILE, UNUSED
 from omcore.types.places import PlaceTable, is_within
@@ -65,9 +65,10 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
 
     def is_at_home(path: str) -> bool:
         top = "/".join(path.split("/")[:2])
-        if path == LOCKS and not is_within(path, *own):
-            is_one = (home.boot, home.locks) == (node.boot, node.locks)  # two engines of one machine need no view
-            return bool(home.locks) and (not is_one or any(is_within(one, LOCKS) for one in work.named))
+        if path in OF_HOME and not is_within(path, *own):
+            homes, nodes = (home.locks, node.locks) if path == LOCKS else (home.users, node.users)
+            is_one = (home.boot, homes) == (node.boot, nodes)  # two engines of one machine need no view
+            return bool(homes) and (not is_one or any(is_within(one, path) for one in work.named))
         if is_within(path, *KERNEL, *own):
             return False
         if proof.is_shared(path) and proof.region_of(path) in appended:
@@ -90,7 +91,7 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
 
     links = {top for top, kind in home.tops.items() if kind.startswith("->") and node.tops.get(top) == kind}
     paths = {"/", *home.tops, *node.tops, *proof.regions, *own, *keys, *KERNEL, *TEMPORARY, *_ACCOUNTS, _BY_HAND}
-    paths |= {*data, LOCKS}
+    paths |= {*data, *OF_HOME}
     chosen: dict[str, bool] = {}
     for path in sorted((path for path in paths if not is_within(path, *links)), key=lambda path: (len(path), path)):
         above = max((one for one in chosen if is_within(path, one)), key=len, default=None)

@@ -15,7 +15,7 @@ from omcore.capture import pod_processes
 from omcore.capture.compare.databases import LOCKED_BYTES
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.files.service.control import deposit_locks
 from omcore.host.linux import proc, procfs, range_locks
@@ -75,7 +75,7 @@ def has_served_file(frozen: tuple[int, list[PlaceTable]]) -> bool:
 
 
 def _is_served(link: str, table: PlaceTable) -> bool:
-    may_be = is_within(link, LOCKS) or not link.startswith(_OF_THE_NODE)
+    may_be = is_within(link, *OF_HOME) or not link.startswith(_OF_THE_NODE)
     return link.startswith("/") and may_be and table.is_at_home(link)
 
 

@@ -28,7 +28,7 @@ from omcore.moves.driver.files.saved_copies import copies_of
 from omcore.moves.driver.reachability import Reachability
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.preflight.file_numbers import changed_numbers
-from omcore.preflight.needs import Needs, copied_locks, copied_shared_files, unserved_locks
+from omcore.preflight.needs import Needs, copied_locks, copied_shared_files, unserved_in_run
 from omcore.preflight.obstacles import STAYS
 from omcore.preflight.room import SPARE_BYTES, to_arrive
 from omcore.preflight.steps import Compare, Look, Seen, compare, look
@@ -321,7 +321,7 @@ class Preflight:
         apart = await asyncio.to_thread(scratch.apart, question.places)
         table = PlaceTable() if question.files == "home" else question.table
         apart = scratch.private(apart, table)
-        along = (*apart, RUN) if question.places else apart  # a pod's own /run always goes along
+        along = (*apart, RUN, *needs.own_in_run) if question.places else apart  # a pod's own /run always goes along
         copied = *copied_locks(needs, along), *copied_shared_files(needs, along)
         losses = copied if question.source is not None else ()
         needs, no_view = scratch.elsewhere(needs, along), tuple[Check, ...]()
@@ -330,7 +330,7 @@ class Preflight:
         if question.files == "home":
             needs, no_view = replace(needs, files=(), directories=(), left_out=0), mount_checks(self._jobs.criu)
         if sender != self._context.me:
-            losses += tuple(unserved_locks(needs))
+            losses += tuple(unserved_in_run(needs))
         checks, closed = await asyncio.gather(
             asyncio.to_thread(self._check_needs, needs, machine, question, account),
             self._reachability.why_no_stream(question.source or self._context.me),

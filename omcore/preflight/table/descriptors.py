@@ -417,7 +417,7 @@ ROWS = (
         "It is on the job's copy of the file, and holds nobody back at home.",
     ),
     unseen(
-        "in an adoption, closed files below `/run`, such as those in `XDG_RUNTIME_DIR`",
+        "in an adoption, closed files below `/run`, apart from `/run/lock` and `/run/user`",
         "It does not find them any more: each job has its own `/run`.",
     ),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),

@@ -36,6 +36,7 @@ class Disks(msgspec.Struct, frozen=True):
     stamp: str = ""
     locks: Annotated[tuple[int, ...], msgspec.Meta(max_length=2)] = ()  # device and inode of /run/lock, if it exists
     kernel_mark: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] = 0  # see `omcore/files/places/kernel_mark.py`
+    users: Annotated[tuple[int, ...], msgspec.Meta(max_length=2)] = ()  # as `locks`, of /run/user
 
 
 class AskDisks(msgspec.Struct, frozen=True):

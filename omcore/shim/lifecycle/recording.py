@@ -11,7 +11,7 @@ from omcore.capture import failures
 from omcore.capture.nfs.network_mounts import refresh
 from omcore.capture.stored import OptionalEntry, Row
 from omcore.capture.temp_files.home_search import RUN, place_of
-from omcore.capture.temp_files.run_lock import LOCKS
+from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import procfs
 from omcore.shim import answers
@@ -130,7 +130,7 @@ class Recording:
             return f"{within}/{records.PREFIX}-{name}"
         places = [os.readlink(f"/proc/{root}/cwd"), os.path.realpath(procfs.environment(root).get("HOME", "/"))]
         for place in sorted(places, key=lambda one: bool(place_of(one))):  # a reboot may empty /tmp
-            for top in () if place_of(place) in (*self._apart, RUN, LOCKS) else segment_writer.tops_of(place):
+            for top in () if place_of(place) in (*self._apart, RUN, *OF_HOME) else segment_writer.tops_of(place):
                 try:
                     os.makedirs(directory := segment_writer.place_in(top, name), 0o700)
                 except OSError:

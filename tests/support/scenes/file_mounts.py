@@ -203,6 +203,29 @@ def a_mount_in_use_outlasts_a_reboot_that_replaces_the_one_above_it_too(home, a,
             boot()
 
 
+@scene
+def a_login_s_mount_outlasts_a_reboot_and_goes_with_a_logout(home, a, b):
+    """As with /run/user/UID, where the directory between the two mounts is new at each boot."""
+    (run := home / "run").mkdir()
+    login = run / "user/1000"
+
+    def boot():
+        mount(run), login.mkdir(parents=True), mount(login)
+
+    boot()
+    pod = Pod(home)
+    for number in range(4):
+        (login / "f").write_text(str(number))
+        assert (pod.lost(), pod(os.listdir, login), pod(read, login / "f")) == ("", ["f"], str(number))
+        with reboot():
+            syscalls.unmount(str(run))
+            boot()
+    assert (pod.lost(), pod(os.listdir, login)) == ("", [])
+    syscalls.unmount(str(login))
+    login.rmdir()
+    wait_for(lambda: not pod.lost() and not pod(exists, login))
+
+
 def start_container(place):
     """In a pod: fork a process that covers a place in its own namespace, as bubblewrap does, and return its PID."""
     ready, tell = os.pipe()

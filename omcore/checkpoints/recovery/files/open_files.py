@@ -16,7 +16,7 @@ import msgspec
 from omcore.capture import saved_streams
 from omcore.capture.criu_images import read_relay
 from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files import run_places
 from omcore.capture.temp_files.home_search import PLACES, RUN, leased_by, place_of
 from omcore.checkpoints.recovery.files import locks
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
@@ -200,7 +200,7 @@ class OpenFiles:
         self._temporary = temporary
         self._pid = job.pid
         self._root = f"/proc/{job.pid}/root"
-        self._in_image = (*job.apart, RUN, *(run_lock.LOCKS,) * run_lock.is_own(self._root))
+        self._in_image = (*job.apart, RUN, *run_places.own(self._root))
         self._images = images
         self._most_bytes = self._room = job.most_bytes
         self._leased: Container[tuple[int, int]] = ()
@@ -303,7 +303,7 @@ class OpenFiles:
         return not self._outside(path) and os.path.isfile(self._root + path)  # what was deleted is in CRIU's images
 
     def _save(self, path: str, use: Use) -> None:
-        fleeting = place_of(path) in (*PLACES, run_lock.LOCKS)  # a reboot may empty these
+        fleeting = place_of(path) in (*PLACES, *run_places.OF_HOME)  # a reboot may empty these
         if use == "absent":
             self._saved.append(Saved(path, use))
             return

@@ -2,7 +2,7 @@
 
 A hidden directory appears empty, and a hidden file cannot be opened.  Both are known by their inodes, so another name
 does not help.  They are also known by their names, so that keys which are made later are hidden from the start.
-The one name that a hidden directory shows is `lock` in /run.
+The only names that a hidden directory shows are `lock` and `user` in /run.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from pathlib import PurePath
 
 from omcore.capture.nfs.network_mounts import mount_at
-from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files import run_places
 from omcore.files.disk_kinds import Guarantees, guarantees_of
 from omcore.host.linux import file_calls, procfs
 
@@ -32,10 +32,10 @@ class Hidden:
         self.inodes: dict[Identity, int] = {}  # held open, or another file might get the number
         self.names: set[tuple[Identity, bytes]] = set()
         self.ways: set[tuple[Identity, bytes]] = set()  # the names that lead to them
-        self.shown: dict[Identity, bytes] = {}  # by its hidden directory
+        self.shown: dict[Identity, set[bytes]] = {}  # by its hidden directory
         with contextlib.suppress(OSError):
-            run, name = os.path.split(os.fsencode(run_lock.LOCKS))
-            self.shown[file_calls.status(-1, run).identity] = name
+            names = {os.fsencode(os.path.basename(place)) for place in run_places.OF_HOME}
+            self.shown[file_calls.status(-1, b"/run").identity] = names
         self.refresh()
 
     def refresh(self) -> None:
@@ -103,6 +103,7 @@ class MountTable:
         """Return the mount points that a node may enter."""
         closed = tuple(f"{path}/" for path in hidden.paths)
         kinds = {mount.point: mount.kind for mount in self._mounts if not f"{mount.point}/".startswith(closed)}
-        if run_lock.identity() and (around := mount_at(run_lock.LOCKS, self._mounts)):
-            kinds[around.point] = around.kind
+        for place in filter(run_places.identity, (*run_places.OF_HOME, run_places.runtime_directory(os.geteuid()))):
+            if around := mount_at(place, self._mounts):
+                kinds[around.point] = around.kind
         return [os.fsencode(point) for point, kind in kinds.items() if kind not in (*_OF_THE_KERNEL, "autofs")]

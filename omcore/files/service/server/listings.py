@@ -59,12 +59,12 @@ class Listings:
         return names
 
     def _shown(self, directory: Handle, position: int) -> Names:
-        if (shown := self._tree.shown_in(directory)) is None:
+        if not (shown := self._tree.shown_in(directory)):
             return []
         reader = _Reader(directory)
         try:
             os.lseek(reader.fd, position, os.SEEK_SET)
-            return [one for one in file_calls.names(reader.fd) if one[0] == shown]
+            return [one for one in file_calls.names(reader.fd) if one[0] in shown]
         finally:
             os.close(reader.fd)
 

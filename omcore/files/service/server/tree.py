@@ -210,12 +210,12 @@ class LaneHandles:
 
     def _check_inside(self, directory: Handle, name: bytes) -> None:
         check_name(name)
-        if self.is_hidden(directory) and name != self.shown_in(directory):
+        if self.is_hidden(directory) and name not in self.shown_in(directory):
             raise failure(errno.ENOENT)
 
-    def shown_in(self, directory: Handle) -> bytes | None:
-        """Return the one name that a hidden directory shows, if any."""
-        return self._hidden.shown.get(directory.identity)
+    def shown_in(self, directory: Handle) -> set[bytes]:
+        """Return the names that a hidden directory shows."""
+        return self._hidden.shown.get(directory.identity, set())
 
     def check_change(self, directory: Handle, name: bytes) -> None:
         """Refuse to make, remove or rename what is hidden, or a name that leads there."""

@@ -293,7 +293,8 @@ class MountPoints:
         """Decide about a held name under which home has another file, or none."""
         node, nodes = self._held[way], self._nodes
         rebooted, is_top = way in self._unconfirmed, node.volume != way[0].volume
-        remounted = rebooted and is_top and facts is not None and facts.key[0] == node.volume
+        comes_with_boot = is_top or self._leads_to_volume(way)  # as /run/user does
+        remounted = rebooted and comes_with_boot and facts is not None and facts.key[0] == node.volume
         self._untold[way] = node
         nodes.unbind(*way, tell=False)
         for claim in () if remounted else self._claims:
@@ -309,6 +310,9 @@ class MountPoints:
         is_taken = other is not None and bool(other.handles or (other.is_directory and other.known))
         fits = facts is not None and stat.S_IFMT(facts.mode) == stat.S_IFMT(node.facts.mode) and not is_taken
         self.transfer(node, facts if fits and (remounted or not _was_entered(node)) else None)
+
+    def _leads_to_volume(self, way: Way) -> bool:
+        return any(way in dict(claim.ways()) for claim in self._claims if claim.use is MountUse.VOLUME)
 
     def _give_up(self, claim: _Claim, changed: KnownFile, rebooted: bool) -> None:
         is_above = claim.node is not changed
