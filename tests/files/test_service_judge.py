@@ -2,11 +2,13 @@
 
 import pytest
 
+from omcore.host.linux import kernel
 from tests.files.service_kit import may_mount, troubles_of
 from tests.support.scenes.file_disks import HAS_LIBFUSE, HAS_SSHFS
 from tests.support.scenes.file_turns import MOST_S
 
 pytestmark = [pytest.mark.io, may_mount]
+with_overlay = pytest.mark.skipif(kernel.VERSION < (5, 11), reason="only root can mount an overlay")
 with_sshfs = pytest.mark.skipif(not HAS_SSHFS, reason="it takes sshfs and sftp-server")
 
 
@@ -16,7 +18,8 @@ with_sshfs = pytest.mark.skipif(not HAS_SSHFS, reason="it takes sshfs and sftp-s
         "tmpfs",
         "full_disk",
         pytest.param("cached", marks=[pytest.mark.long, pytest.mark.skipif(not HAS_LIBFUSE, reason="it takes fuse3")]),
-        *(pytest.param(disk, marks=pytest.mark.long) for disk in ("disk", "overlay", "ramfs")),
+        *(pytest.param(disk, marks=pytest.mark.long) for disk in ("disk", "ramfs")),
+        pytest.param("overlay", marks=[pytest.mark.long, with_overlay]),
         pytest.param("sshfs", marks=[pytest.mark.long, with_sshfs]),
     ],
 )
