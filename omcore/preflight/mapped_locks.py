@@ -6,22 +6,20 @@ CRIU looks for locks by descriptors, so it would lose these.  Only /proc/locks s
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from omcore.capture.kinds.descriptors.home_locks import is_of_java
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import lock_rows, tree
 from omcore.preflight.job_facts import Holding
 
 _KINDS = ("FLOCK", "OFDLCK", "LEASE")
 _LOOKS = 4  # an ordinary lock that is released while we look seems to have no descriptor either
-_OF_JAVA = re.compile(r"/hsperfdata_[^/]*/\d+$")
-"""Java's counters.  Their lock only keeps another JVM from clearing the file away, and the program needs neither."""
 
 
 def find(mapped: Mapping[str, Holding], root: int) -> list[Holding]:
     """Return the files in `mapped` (keyed by "DEVICE:INODE") that a tree locks through a mapping alone."""
-    mapped = {file: held for file, held in mapped.items() if not _OF_JAVA.search(held.thing)}
+    mapped = {file: held for file, held in mapped.items() if not is_of_java(held.thing)}
     for _ in range(_LOOKS):
         if not (mapped := {file: mapped[file] for file in _without_descriptor(mapped, root)}):
             break

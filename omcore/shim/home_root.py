@@ -81,9 +81,9 @@ class HomeRoot:
         With `hand_over`, home keeps them for a copy that uses its files too, until one resumes or that is rolled back.
         """
         locks, others = held_locks.place(self.barrier().locks, pids)
-        for lock in others:
-            text = f"it has locked {os.fsdecode(lock.path)} and then closed it, and such a lock cannot be saved"
-            raise Refused(text, _RELEASED)
+        for path in (os.fsdecode(lock.path) for lock in others):
+            if not home_locks.is_of_java(path):
+                raise Refused(f"it has locked {path} and then closed it, and such a lock cannot be saved", _RELEASED)
         if locks:
             home_locks.add(images, home_locks.IMAGE if hand_over else home_locks.OF_CRIU, locks)
         if locks and hand_over:

@@ -79,3 +79,9 @@ def give(images: int, pids: list[int]) -> None:
         raise ValueError(f"its lock on {path} cannot be taken: {os.strerror(error.errno)}") from error
     except SeizeError as error:
         raise ValueError(f"its locks cannot be restored: {error}") from error
+
+
+def is_of_java(path: str) -> bool:
+    """Return whether a file has a JVM's counters.  Its lock only keeps other JVMs from clearing it away."""
+    directory, name = os.path.split(path)
+    return name.isdigit() and os.path.basename(directory).startswith("hsperfdata_")
