@@ -59,6 +59,13 @@ class Barriers:
         await self._write_back(guest)
         await self._pay(self._owed(), guest)
 
+    async def after_mapped_pages(self, guest: Guest, handler: Handler, call: KernelRequest) -> bytes:
+        """Hold a request back until what the job has written through its mappings is at home."""
+        if any(handle.node.twin and handle.guest is guest for handle in self._files.handles.values()):
+            await self._write_back(guest)
+            await self._pay(self._owed(), guest)
+        return await handler(call)
+
     def is_all_at_home(self) -> bool:
         """Return whether `outward` has nothing to do before the next request or session.
 

@@ -131,6 +131,8 @@ class Files:
     def _open_at_home(self, handle: OpenHandle, by_key: bool, awaited: bool = True) -> Future[None]:
         def ask() -> Future[wire.Answer]:
             again = self._guests.is_restore(handle.thread)
+            if again and handle.guest and handle.flags & os.O_RDWR:
+                handle.guest.may_map = True
             call = wire.Open(handle.node.place(), handle.number, handle.flags, by_key=by_key, again=again)
             writes = handle.flags & (os.O_ACCMODE | os.O_TRUNC)
             asked = self._link.ask(handle.node.volume, call, handle.guest if writes else None)

@@ -29,6 +29,7 @@ class Guest:
         self.last_restored = 0  # its handles up to this number were opened by its restore
         self.unsafe: dict[int, int] = {}  # by volume, its last change that a power cut at home could undo
         self.erased: set[bytes] | None = set()  # at the top of home's /tmp, by reboots; None: any name may be
+        self.may_map = False  # it has asked to map a file for writing, or has come with one that is open for that
         self.created: dict[tuple[str, int], Key] = {}  # its latest new files, by the device and inode that it sees
 
     def note_created(self, device: str, inode: int, key: Key) -> None:

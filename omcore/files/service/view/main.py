@@ -42,6 +42,11 @@ _CLEANING_UP = (fuse.RELEASE, fuse.RELEASEDIR, fuse.FLUSH)
 _TELLING_NOTHING = (*_CLEANING_UP, fuse.WRITE)
 _HOLDING_PAGES = (fuse.READ, fuse.OPEN, fuse.SETATTR, fuse.FALLOCATE, fuse.FSYNC, fuse.COPY_FILE_RANGE)
 """Notices about pages wait for these requests."""
+_GIVING_A_SIGN = (
+    fuse.CREATE, fuse.MKDIR, fuse.MKNOD, fuse.SYMLINK, fuse.LINK, fuse.UNLINK, fuse.RMDIR, fuse.RENAME, fuse.RENAME2,
+    fuse.SETLK, fuse.SETLKW,
+)  # fmt: skip
+"""By these a job tells other programs that a file is ready."""
 
 
 class View:
@@ -147,6 +152,8 @@ class View:
                 return
             if self._directories.open:
                 handler = partial(self._directories.unless_locked, handler)
+            if operation in _GIVING_A_SIGN and (guest := self._guests.of(request.thread)) and guest.may_map:
+                handler = partial(self._barriers.after_mapped_pages, guest, handler)
             if self._barriers.behind:
                 handler = partial(self._barriers.when_caught_up, handler)
             work = spawn(handler(call) if operation in _TELLING_NOTHING else self._in_order(handler, call))
@@ -294,6 +301,7 @@ class View:
         guest.used = self._used
         match call:
             case view_calls.AskOwnFile():
+                guest.may_map = True
                 return Reply(is_own=self._is_own(guest, call)), []
             case view_calls.Attach():
                 passed = await self._attach(guest, pid, call)
