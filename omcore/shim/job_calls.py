@@ -37,7 +37,7 @@ class JobCalls:
         self._seeks: Seeks | None = None
         self._rows: dict[str, seccomp.Condition] = {}  # apart from the recorder's
         self._has_own_filter = False  # one of the job's programs has set one
-        self._behind: list[StoppedCall | NotifiedCall] = []  # seeks that wait for the job's output
+        self._behind: list[StoppedCall | NotifiedCall] = []  # they wait for the job's output, or for its home
         # By thread:
         self._waiting: dict[int, StoppedCall] = {}
         self._interrupted: dict[int, int] = {}  # the number of its call
@@ -151,7 +151,9 @@ class JobCalls:
                 self._notified(notice)
         behind, self._behind = self._behind, []
         for call in behind:
-            if not (holding and call.postpone()) and not self._takes_seek(call):
+            if call.is_finished or (holding and call.postpone()):
+                continue
+            if not self._takes(call):
                 call.finish()
         finished = [call for call in self._waiting.values() if call.is_finished]
         for call in finished:
@@ -189,7 +191,9 @@ class JobCalls:
             return True
         error = self._home.error_for(call.pid, self._home.rules.need(caller)) if self._home else 0
         if error == HELD:
-            return self._postpone(call)
+            if not self._postpone(call):  # a debugger traces its thread
+                self._behind.append(call)
+            return True
         if error:
             call.answer(-error)
             call.finish()

@@ -26,6 +26,7 @@ _READS_BELOW_A_DESCRIPTOR = [
 _RECEIVE, _SEND, _ADD_FD, _CONTINUE = 0xC0502100, 0xC0182101, 0x40182103, 1
 RESTART = 512
 """ERESTARTSYS as an answer: the handler of the caller's pending signal decides between EINTR and a new call."""
+_IS_VALID = 0x40082102
 _NOTICE = struct.Struct("=QI4xI12x6Q")
 
 
@@ -70,6 +71,15 @@ class TrappedCall:
         self._id, self.pid, self.number, *self.arguments = _NOTICE.unpack(notice)
         self.name = next((name for name, known in _NUMBERS.items() if known == self.number), "")
         self._result: int | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the caller still waits, which a signal can end."""
+        try:
+            fcntl.ioctl(self._trap, _IS_VALID, struct.pack("Q", self._id))
+        except OSError:
+            return False
+        return True
 
     def answer(self, result: int) -> None:
         """Make the trapped call return `result` without executing it."""

@@ -49,6 +49,12 @@ class NotifiedCall:
         self.caller = Caller(call.pid, call.number, call.arguments, names)
         self.pid, self.number, self.arguments = call.pid, call.number, call.arguments
         self.answer, self.finish = call.answer, call.finish
+        self._call = call
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the thread has left the call, also for a signal."""
+        return not self._call.is_waiting
 
     def postpone(self) -> bool:
         """Have the thread stop for the tracer, and then make its call again.  False if a debugger traces it."""
