@@ -40,7 +40,8 @@ def arrange(
         return node.me or (alike and node.id not in doubtful and lends_unasked(jobs, demand.actor, node.id))
 
     needs_node_files = files not in BY_PLACES or demand.request.gpus or jobs.context.config.own_paths
-    if servable and able[1:] and not needs_node_files and all(map(can_be_served, able)):
+    may_leave = not all(node.me for node in able)  # a rule for one other node would keep a task from returning
+    if servable and may_leave and not needs_node_files and all(map(can_be_served, able)):
         return Arrangement("home", demand.wishes, f"{begin} get their files through {home.name}, as with --files home.")
     only = min(able, key=lambda node: (bool(why_closed(node)), not node.me, -capacity(node).cores))
     remark = f"{begin} stay on {only.name}. To use more nodes, print the results, or give each task a file of its own."
