@@ -19,6 +19,7 @@ from omcore.shim.protocol import JobStart
 from omcore.shim.starting import vfork
 from omcore.shim.starting.steps import OPTIONAL, StartStep, StartSteps, likely_path, paths_of
 from omcore.shim.stdio import Relay
+from omcore.shim.trapped import call_filter
 
 CRIU_ENVIRONMENT = {
     "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -58,10 +59,10 @@ class Starter:
         # A child of a vfork has the shim's peak of memory as its own.  Only tasks gain enough to accept that.
         self._vfork = vfork.Vfork() if vfork.IS_POSSIBLE and (run.batch or run.task) else None
 
-    def start(self, run: JobStart, relay: Relay, stopped: bool = False) -> tuple[int, int, str, str]:
+    def start(self, run: JobStart, relay: Relay, stopped: bool = False, trap: bytes = b"") -> tuple[int, int, str, str]:
         """Start the root; returns (pid, 0, "", "") or (0, errno, step, subject) with no process left behind.
 
-        With `stopped`, the program is stopped by SIGSTOP before its first instruction.
+        With `stopped`, the program is stopped by SIGSTOP before its first instruction.  It has the filter `trap`.
         """
         for one in run.descriptors:
             if one.kind in ("in", "out") and one.number not in relay.redirections.named.fds:
@@ -71,14 +72,15 @@ class Starter:
         except OSError as error:
             return 0, error.errno or 0, "script", str(error.filename or "")
         steps = self._steps.of(run, relay)
+        last = [StartStep("setup", "", [call_filter.call_that_sets(trap)])] if trap else []  # it may trap any other
         if self._vfork and not (stopped and _SIGTRAP in run.blocked):
             words, variables = [*map(os.fsencode, run.command)], [*map(b"=".join, run.environment.items())]
-            path, taken = likely_path(run.command[0], run), [*steps, _TRACE_ME] if stopped else steps
+            path, taken = likely_path(run.command[0], run), [*steps, _TRACE_ME, *last] if stopped else steps
             if pid := self._vfork.start(taken, path, words, variables, run.blocked):
                 if stopped:
                     _stop_at_trap(pid)
                 return pid, 0, "", ""
-        return _fork(run, steps, stopped)
+        return _fork(run, [*steps, *last], stopped)
 
 
 def _fork(run: JobStart, steps: list[StartStep], stopped: bool) -> tuple[int, int, str, str]:

@@ -36,6 +36,7 @@ class JobCalls:
         self._home: HomeCalls | None = None
         self._seeks: Seeks | None = None
         self._rows: dict[str, seccomp.Condition] = {}  # apart from the recorder's
+        self._for_next_task = b""
         self._has_own_filter = False  # one of the job's programs has set one
         self._behind: list[StoppedCall | NotifiedCall] = []  # they wait for the job's output, or for its home
         # By thread:
@@ -59,10 +60,20 @@ class JobCalls:
         self._rows = call_filter.joined(home.rules.rows(), table.ABOUT_TRAPS, seeks.rows() if seeks else {})
         home.has_job = True
         self.note_filters()
+        code, self._for_next_task = call_filter.for_only(seccomp.TRACE, self._rows), b""
         try:
-            call_filter.install_in_all(pids, call_filter.for_only(seccomp.TRACE, self._rows))
+            call_filter.install_in_all(pids, code)
         except (ptrace.SeizeError, OSError) as error:
             failures.log(f"its calls cannot be trapped: {error}")
+        else:
+            self._for_next_task = b"" if seeks else code
+
+    def filter_for_next_task(self) -> bytes:
+        """Return the filter that a series' next task can set itself, which is quicker than `trap_away`; or b""."""
+        if self._home is None or self._has_own_filter:
+            return b""
+        self._home.has_job = True
+        return self._for_next_task
 
     def note_filters(self) -> None:
         """Tell CRIU's trap and preflight how many of a thread's filters are ours.

@@ -203,7 +203,9 @@ class Pod:
         is_trapped = self.job.tracer.home or run.checkpoints or since_ns or relay.redirections.needs_trap
         stopped = self.job.tracer.wanted or bool(is_trapped)
         assert self._starter is not None
-        pid, number, step, subject = self._starter.start(run, relay, stopped)
+        is_like_last = self.series.task and not relay.redirections.needs_trap
+        trap = self.job.calls.filter_for_next_task() if is_like_last else b""
+        pid, number, step, subject = self._starter.start(run, relay, stopped, trap)
         if run.outer_pid:
             pod_processes.count_from(run.first)
         relay.close_job_ends()
@@ -217,13 +219,16 @@ class Pod:
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         is_batch_script = any(one.kind == "script" for one in run.descriptors)  # which ends the rest, as in Slurm
         self.job.leftovers = Leftovers(not is_batch_script, self.job.leftovers.spares_daemons)
-        self.recording.trap_calls()
+        if not trap:
+            self.recording.trap_calls()
         if run.checkpoints:
             self.recording.trap([])
         if since_ns:
             self.recording.watch(Remains(since_ns))
             confirm(call, "run.remains_since_ns")
-        if stopped:
+        if trap:
+            self.job.tracer.take_new(pid)
+        elif stopped:
             self.freezer.wake_new_job()
         self.engine.succeed(call)
 

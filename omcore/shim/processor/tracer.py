@@ -121,6 +121,17 @@ class Tracer:
                 continue  # it was killed
         self._release(pid, threads)
 
+    def take_new(self, pid: int) -> None:
+        """Trace and resume a child that was sent SIGSTOP before its first instruction, and needs only its trap."""
+        try:
+            ptrace.hold(pid)
+            stops.arrive(pid)
+            stops.continue_held(pid)
+            self.traced.add(pid)
+            self._resume(pid)
+        except SeizeError, ProcessLookupError:
+            return  # it was killed
+
     def take_rest(self) -> None:
         """Trace the running processes that nobody traces, except debuggers and their children."""
         hold = ThreadHold()

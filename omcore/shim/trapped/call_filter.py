@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import ctypes
+import functools
+
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import OWN_CALL, PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import kernel, procfs, seccomp
 from omcore.host.linux.call_numbers import X86_64, X86_64_RANGES
+from omcore.host.linux.syscalls import LibraryCall
 from omcore.shim.trapped import table
 
 OF_I386 = 1
@@ -67,6 +71,14 @@ def fits(pid: int) -> bool:
     own = procfs.status(pid)
     allowed = own["NoNewPrivs"] == "1" or bool(int(own["CapEff"], 16) >> _CAP_SYS_ADMIN & 1)
     return allowed and not any(map(pod_processes.filters_calls, procfs.threads(pid)))
+
+
+@functools.cache
+def call_that_sets(code: bytes) -> LibraryCall:
+    """Return the call by which a child of ours gives itself a filter.  The cache keeps the memory that it points to."""
+    address = ctypes.cast(ctypes.c_char_p(code), ctypes.c_void_p).value
+    assert address is not None
+    return "syscall", X86_64["seccomp"], seccomp.SET_FILTER, _FLAGS, seccomp.program(code, address)
 
 
 def install_in_all(pids: list[int], code: bytes) -> None:
