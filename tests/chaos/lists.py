@@ -19,7 +19,7 @@ TASKS, FAULTS, WAIT_S = 100, 4, 240
 SILENT_S = 12  # so long that the others count the host as lost
 ONE_WAY = {"deaf": ("input",), "mute": ("output",)}
 KINDS = ("engine", "engine", "power", "link", "stop", *ONE_WAY)
-ENDINGS = {"node1": ":", "node2": ": >/run/user/$(id -u)/x"}
+ENDINGS = {"node1": ":", "node2": ": >/run/x"}
 """What a home's tasks do last, for odd seeds.  One that leaves a file in its pod shares its job with no later one."""
 
 

@@ -189,12 +189,12 @@ async def test_sockets_locks_and_its_own_run_go_along(place: Path) -> None:
         serve = (
             "import socket,sys; s=socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen()\nwhile 1: s.accept()"
         )
-        await trip.ask(f"echo kept > /run/user/$UID/mine; exec 3>{place}/locked; flock 3")
+        await trip.ask(f"echo kept > /run/mine; exec 3>{place}/locked; flock 3")
         await trip.ask(f"python3 -c '{serve}' {place}/socket & until test -S {place}/socket; do :; done")
         call = "import socket,sys; s=socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); print(1)"
         for apart in (EVERYWHERE, ()):
             await trip.go(apart)
-            assert await trip.ask("cat /run/user/$UID/mine") == "kept"
+            assert await trip.ask("cat /run/mine") == "kept"
             assert await trip.ask(f"flock -n {place}/locked true; echo $?") == "1"
             assert await trip.ask(f"python3 -c '{call}' {place}/socket") == "1"
         await trip.ask("kill %1")

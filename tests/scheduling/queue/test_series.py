@@ -1,6 +1,5 @@
 """Short tasks share a job.  Each still runs once, with its own result, and leaves nothing to the next."""
 
-import os
 import signal
 
 import pytest
@@ -66,10 +65,9 @@ async def test_many_tasks_take_few_jobs(ash, birch, work):
 
 
 async def test_a_task_inherits_nothing_from_the_one_before(ash, work):
-    own = f"/run/user/{os.getuid()}"
-    look = f"ls -A {own}; cat /proc/sysvipc/shm; grep -l sleep /proc/[0-9]*/comm; ls /proc/self/fd; pwd; umask"
+    look = "ls /run/x 2>&1; cat /proc/sysvipc/shm; grep -l sleep /proc/[0-9]*/comm; ls /proc/self/fd; pwd; umask"
     daemon = "setsid sleep 600 >/dev/null 2>&1 &"
-    leave = [f"touch {own}/x", "ipcmk -M 1 >/dev/null", daemon, "cd /; umask 7; exec 0<&- 1>&-"]
+    leave = ["touch /run/x", "ipcmk -M 1 >/dev/null", daemon, "cd /; umask 7; exec 0<&- 1>&-"]
     job = await submit(ash, work, [line for one in ("true", *leave) for line in (look, one, look)], at_once=1)
     assert (await wait(ash, job)).status == 0
     assert len({await output(ash, job, n) for n in range(1, 16) if n % 3 != 2}) == 1
