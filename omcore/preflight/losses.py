@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from omcore.capture.open_files import Duplicate
 from omcore.capture.pod_processes import MOUNTS_NOTE
-from omcore.capture.temp_files.home_search import PAGED
+from omcore.capture.temp_files.home_search import PAGED, TRIPWIRES
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import read_bytes
 
@@ -50,7 +50,9 @@ def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
     mounts = procfs.parse_mounts(mountinfo) if given else []
     kinds, known = {mount.id: mount.kind for mount in mounts}, {int(word) for word in given if word.isdigit()}
     added = [mount for mount in mounts if mount.id not in known and kinds.get(mount.parent) not in _SELF_MOUNTING]
+    tripwires = {mount.device for mount in mounts if mount.point == TRIPWIRES}
     of_node = {(mount.device, mount.root, mount.point) for mount in procfs.mounts()} if added else set()
+    added = [mount for mount in added if mount.device not in tripwires]
     points = (mount.point for mount in added if (mount.device, mount.root, mount.point) not in of_node)
     return [point for point in points if point != PAGED]
 

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping"]
+Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory"]
 LONGEST_SUBJECT = 300
 _WORDS: dict[Kind, str] = {
     "socket": "reach the socket {}",
@@ -17,11 +17,12 @@ _WORDS: dict[Kind, str] = {
     "lock": "lock the directory {}",
     "watch": "watch {}",
     "mapping": "share the mapped file {}",
+    "memory": "use /dev/shm/{}",
 }
 
 
 class HomeNeed(msgspec.Struct, frozen=True):
-    """What a held call is about to do.  `subject` is a path, a port's number, or an abstract name."""
+    """What a held call is about to do.  `subject` is a path, a port's number, an abstract name, or one in /dev/shm."""
 
     kind: Kind
     subject: Annotated[bytes, msgspec.Meta(max_length=LONGEST_SUBJECT)]

@@ -14,6 +14,7 @@ import os
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.capture.kinds.descriptors.home_locks import HomeLock
+from omcore.capture.temp_files.home_search import TRIPWIRES
 from omcore.capture.temp_files.run_places import OF_HOME
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import syscalls
@@ -38,7 +39,8 @@ class HomeRoot:
         self._at_home, self._on_node = home.at_home or ["/", *OF_HOME], home.on_node or _OWN
         self._passages = list(home.passages)
         self.names = home.names
-        self._attach = view_calls.Attach(self._grant, home.independent, home.mounts)
+        self._attach = view_calls.Attach(self._grant, home.independent, home.mounts, bool(home.in_memory))
+        self.in_memory = home.in_memory
         self.view = os.open(home.view, os.O_PATH | os.O_CLOEXEC)
 
     def become(self, private: list[str]) -> list[str]:
@@ -48,7 +50,11 @@ class HomeRoot:
             os.chmod(os.path.dirname(CRIU), 0o755)
             syscalls.mount(self._criu, CRIU, flags=syscalls.MS_BIND | syscalls.MS_REC)
             read_only(CRIU)
-        _, (mounts,) = view_calls.ask(self.view, self._attach, _ANSWER_S)
+        _, (mounts, *tripwires) = view_calls.ask(self.view, self._attach, _ANSWER_S)
+        for mount in tripwires:
+            os.makedirs(TRIPWIRES)
+            syscalls.attach_mounts(mount, TRIPWIRES)
+            os.close(mount)
         try:
             return mixed_root.enter(mounts, list(self._at_home), list(self._on_node), private, self._passages)
         finally:

@@ -41,7 +41,7 @@ class SavedCopies(msgspec.Struct, frozen=True):
 
 
 class HomeSpec(msgspec.Struct, kw_only=True):
-    """How a pod mounts its home's files.  The fields from `at_home` on are those of a `types.PlaceTable`."""
+    """How a pod mounts its home's files.  The fields from `at_home` to `passages` are those of a `types.PlaceTable`."""
 
     view: str  # the socket of the node's view
     grant: str
@@ -53,6 +53,7 @@ class HomeSpec(msgspec.Struct, kw_only=True):
     independent: bool
     mounts: str
     passages: Sequence[str]
+    in_memory: Sequence[tuple[bytes, bool]] = ()  # the names in home's /dev/shm, and whether each is a directory
 
 
 class PodConfig(Call, kw_only=True):

@@ -24,8 +24,10 @@ PROBE = (1 << 63) - 0x6F6D76
 MOUNT_NAME = "omview-home"
 """The source of a view's mounts in a mount table."""
 NOTICED_ERROR = errno.ERESTART
-NOTICED_SIGNAL = struct.pack("3i12x8s", 19, 0, -1, b"omview")  # SIGSTOP, SI_QUEUE and a value
-"""How a view ends a call for `trapped/noticed_calls.py`, and the start of the siginfo that it sends for that."""
+"""How a view ends a call for `trapped/noticed_calls.py`."""
+NOTICE = struct.Struct("3i12x8sQ")
+"""The siginfo that it sends then: `NOTICE_MARK`, and the number of the tripwire that the call has touched, or 0."""
+NOTICE_MARK = (19, 0, -1, b"omview\0\0")  # SIGSTOP, no error, SI_QUEUE and a value; the kernel rewrites the sender
 
 
 UNTRAPPED_ADDRESSES = range(53, 60)
@@ -54,6 +56,7 @@ class Attach(msgspec.Struct, frozen=True, tag=True):
     grant: str
     independent: bool = False  # these two: see `omcore.types.PlaceTable`
     mounts: str = ""
+    tripwires: bool = False  # also asks for the mount of `omcore/files/service/view/tripwires.py`
 
 
 class Begin(msgspec.Struct, frozen=True, tag=True):

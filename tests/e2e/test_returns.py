@@ -247,7 +247,8 @@ def test_a_job_waits_for_a_drained_home(meeting):
     meeting.omview("drain", "node1")
     try:
         job.begin("lock('in'), node()")
-        wait_for(lambda: "which is drained" in meeting.hosts.jobs()[meeting.name]["note"])
+        wait_for(lambda: "which is drained" in meeting.omview("jobs"))
+        assert "which is drained" in meeting.omview("why", meeting.name)
         assert meeting.hosts.jobs()[meeting.name]["moves"] == 0
     finally:
         meeting.omview("undrain", "node1")
@@ -260,13 +261,46 @@ def test_a_job_is_lost_if_home_changes_the_same_bytes_of_its_mapped_file(meeting
     meeting.home("kept.append(mapped('counter')), kept[0].seek(9), kept[0].write(b'x')")
     assert job("kept[0].write(b'1'), kept[0].flush()") == "(1, None)"
     # A line for the job would bring home's change with it.  So the job waits for a name instead.
-    waits = "os.mkdir('ready'), any(iter(lambda: os.path.exists('go'), None))"
-    job.begin(f"kept[0][2], {waits}, kept[0].write(b'2'), kept[0].flush()")
-    wait_for(lambda: meeting.home("os.path.exists('ready')") == "True")
+    job.begin("kept[0][2], os.mkdir('ready'), appears('go'), kept[0].write(b'2'), kept[0].flush()")
+    meeting.home("appears('ready')")
     meeting.home("kept[0].seek(2), kept[0].write(b'2'), os.mkdir('go')")
     status, errors = job.end()
     assert status
     assert f"changed the same bytes of the mapped file {meeting.directory}/counter" in errors
+
+
+@pytest.mark.parametrize("sign", ["os.mkdir('ready')", "open('ready', 'w').close()", "os.rename('in', 'ready')"])
+@pytest.mark.parametrize("start", ["node2", "node3"])
+def test_what_a_job_has_written_to_a_mapping_is_at_home_before_its_next_name(meeting, sign, start):
+    job = meeting.job(node=start)
+    job("kept.append(mapped('rows', os.O_CREAT))")
+    if start != "node2":
+        meeting.hosts.migrate(meeting.name, "node2")
+    job.begin(f"kept[0].write(b'42'), {sign}, appears('go')")  # its answer would bring the pages along
+    assert meeting.home("appears('ready'), open('rows').read(2), os.mkdir('go')") == "(None, '42', None)"
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="no strace")
+def test_a_debugged_program_is_told_why_it_cannot_reach_home(meeting):
+    job = meeting.job(before=("strace", "-o", "/dev/null"))
+    assert job(f"send({meeting.port})") == "ECONNREFUSED"
+    meeting.plain("node2")(f"listen({meeting.port})")
+    meeting.home(f"listen({meeting.port})")
+    assert job(f"send({meeting.port}), node()") == "ECONNREFUSED"
+    assert f"only at its home can the job reach port {meeting.port} of localhost" in job.end()[1]
+
+
+JAVA_CLIENT = """class Client { public static void main(String[] words) throws Exception {
+    new java.net.Socket("localhost", Integer.parseInt(words[0])).getOutputStream().write("42".getBytes()); } }"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("javac"), reason="no Java")
+def test_java_returns_although_it_has_locked_its_counters(meeting):
+    meeting.home(f"listen({meeting.port}), open('Client.java', 'w').write({JAVA_CLIENT!r})")
+    done = meeting.run("omview", "run", "--on", "node2", "--", "java", "Client.java", str(meeting.port))
+    assert (done.returncode, done.stderr) == (0, "")
+    assert meeting.home("receive(kept[0])") == "42"
 
 
 STORM = """
@@ -314,10 +348,11 @@ def test_the_pid_of_a_job_at_home_lives_outside_it(meeting):
 def login(hosts):
     """A directory as logind makes it, at home alone."""
     place = f"/run/user/{os.getuid()}"
-    mounted = hosts.on("node1", "sh", "-c", f"mkdir -p {place} && mount -t tmpfs -o mode=700 login {place}")
-    assert mounted.returncode == 0, mounted.stderr
+    assert hosts.on("node1", "mkdir", "-p", place).returncode == 0
+    if os.getuid() == 0:  # nobody else can mount on a host
+        assert hosts.on("node1", "mount", "-t", "tmpfs", "-o", "mode=700", "login", place).returncode == 0
     yield place
-    hosts.on("node1", "sh", "-c", f"umount -l {place} && rm -r /run/user")
+    hosts.on("node1", "sh", "-c", f"umount -l {place}; rm -r /run/user")
 
 
 @pytest.mark.parametrize("start", ["node1", "node2"])
@@ -338,6 +373,54 @@ def test_the_directory_of_the_login_is_homes(login, meeting, start):
     assert meeting.home("open('output').read()") == "42!"
 
 
+@pytest.fixture
+def in_memory(meeting):
+    """A file and a directory in home's /dev/shm."""
+    meeting.home("os.chdir('/dev/shm'), os.makedirs('tree/in'), open('input', 'w').write('7')")
+    yield
+    meeting.hosts.end_jobs()
+    meeting.hosts.on("node1", "sh", "-c", "cd /dev/shm && rm -rf tree input own")
+
+
+@pytest.mark.usefixtures("in_memory")
+@pytest.mark.parametrize(
+    ("call", "value"),
+    [
+        ("os.read(os.open('/dev/shm/input', os.O_RDWR | os.O_NOFOLLOW), 9)", "7"),
+        ("os.lstat('/dev/shm/input').st_size", "1"),
+        ("os.listdir('/dev/shm/tree')", "['in']"),
+        ("os.rmdir('/dev/shm/tree/in')", "None"),
+    ],
+    ids=["open", "lstat", "list", "inside"],
+)
+def test_a_name_in_homes_memory_is_used_at_home(meeting, call, value):
+    job = meeting.job()
+    assert job("open('/dev/shm/own', 'w').write('42'), node()") == "(2, 'node2')"
+    assert job(call) == value
+    assert job("open('/dev/shm/own').read(), node()") == "('42', 'node1')"
+
+
+@pytest.mark.usefixtures("in_memory")
+def test_homes_names_in_memory_follow_a_job_and_go_when_home_removes_them(meeting):
+    job = meeting.job(node="node1")
+    job("kept.append(mapped('/dev/shm/own', os.O_CREAT)), kept[0].write(b'42')")
+    for node in ("node2", "node3"):
+        meeting.hosts.migrate(meeting.name, node)
+        assert job("open('/dev/shm/own').read(2), node()") == f"('42', '{node}')"
+    meeting.home("os.unlink('input')")
+    assert job("open('/dev/shm/input')") == "ENOENT"
+    assert job("sorted(os.listdir('/dev/shm')), node()") == "(['own', 'tree'], 'node3')"
+    assert job("os.chdir('/dev/shm/tree/in'), node()") == "(None, 'node1')"
+
+
+@pytest.mark.usefixtures("in_memory")
+def test_a_job_that_may_not_return_cannot_use_homes_memory(meeting):
+    job = meeting.job("--not", "node1")
+    assert job("open('/dev/shm/input', 'w')") == "EACCES"
+    assert "only at its home can the job use /dev/shm/input, so that fails" in job.end()[1]
+    assert meeting.home("open('input').read()") == "7"
+
+
 def test_a_part_brings_its_job_home(meeting):
     job = meeting.job(before=("sh", "-c", '"$@"; uname -n', "sh"))
     meeting.hosts.migrate(f"{meeting.name}/{job('os.getpid()')}", "node3")
@@ -345,6 +428,14 @@ def test_a_part_brings_its_job_home(meeting):
     MEETINGS["socket"](meeting, job)
     assert job("node()") == "node1"
     assert job.process.communicate(timeout=SECONDS) == ("node1\n", "")
+
+
+def test_a_task_returns_from_the_pod_that_it_shares_with_earlier_ones(meeting):
+    lines = "cut -d' ' -f22 /proc/1/stat >>pods\n" * 3 + "cut -d' ' -f22 /proc/1/stat >>pods; flock in uname -n\n"
+    done = meeting.run("omview", "run", "--on", "node2", "-j", "1", "--each", "-", input=lines)
+    assert (done.returncode, done.stdout) == (0, "node1\n"), done.stderr
+    *_, earlier, last = meeting.run("cat", "pods").stdout.split()
+    assert earlier == last
 
 
 def test_after_two_returns_the_rest_of_a_list_runs_at_home(meeting):

@@ -33,6 +33,8 @@ SERVED = "/run/omview/shared"
 SEMAPHORES = f"{SERVED}/semaphores"
 PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
+TRIPWIRES = "/run/omview/tripwires"
+"""The mount from which a pod takes what it puts on the names of its home's /dev/shm."""
 IMAGES_PREFIX = ".omview-images-"
 """Begins the directory in which a save is being written, which may be in one of the job's."""
 _ALL_PLACES = (*PLACES, *OF_HOME, RUN)

@@ -93,6 +93,7 @@ class HomeJob:
         self.files_stall = False  # the job itself does
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
+        self.held_call = ""  # why it waits in front of a call that works only here
         self.files_note = ""  # the last `note` that was about its temporary files
         self._told_of_files = ""
         self.doubt: outputs.Doubt | None = None

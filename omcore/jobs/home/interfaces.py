@@ -72,6 +72,7 @@ class JobAtHome(Protocol):
     launching: bool
     note: str
     files_note: str
+    held_call: str
     restart_note: str
     waits_for: str
 

@@ -12,6 +12,7 @@ from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.use_record import UseRecord
 from omcore.jobs.info import CWD_CHARS
 from omcore.types import DoubtView, JobState, JobView, Movable
+from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 
 
@@ -21,7 +22,7 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None, use: Use
     tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
     movable = Movable.LOCKED if meta.locked else Movable.MOVING if state is JobState.MOVING else Movable.UNKNOWN
     outcome = home.outcome
-    note = (outcome and outcome.reason) or home.note or home.waits_for
+    note = (outcome and outcome.reason) or home.held_call or home.note or home.waits_for
     return JobView(
         id=meta.id,
         name=meta.name,
@@ -52,6 +53,7 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None, use: Use
         task_of=meta.task_of,
         end=kind_of_end(home.end, outcome) if home.end and outcome else "",
         note_about=_note_about(home),
+        stalled=bool(home.held_call),
         ended_at=meta.ended,
         adopted_pid=0 if meta.part_of else meta.deputy,
         cancelled=outcome is not None and outcome.kind == "cancelled",
@@ -73,6 +75,8 @@ def _note_about(home: JobAtHome) -> str:
         return "files"
     if home.end is not None and home.end.killed:
         return "leftovers"
+    if home.held_call:
+        return STALLED
     if input_note(home):
         return "input"
     return "files" if home.note and home.note == home.files_note and not home.farewell else ""

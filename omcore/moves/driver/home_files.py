@@ -18,7 +18,7 @@ from omcore.errors import PeerUnreachable, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import LEASE
 from omcore.files.missing import has_all
-from omcore.files.places import temporary
+from omcore.files.places import home_memory, temporary
 from omcore.files.service.server.kept_tmp import named_trees
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
@@ -113,7 +113,7 @@ class HomeFiles:
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
         pipes = await self._pipes(home, served) if home.runner == self._context.me else ()
-        endpoint = replace(await self._grant(home, dest, lease, table, pipes), table=table)
+        endpoint = await self._grant(home, dest, lease, table, pipes)
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(_revoke, lease)
             offer = OfferHome(home.id, token, endpoint, tuple(os.fsencode(file.path) for file in served))
@@ -160,7 +160,7 @@ class HomeFiles:
         lease = self._directory(home.id) / f"{LEASE}{secrets.token_hex(16)}"
         endpoint = await self._grant(home, runner, lease, table)
         self._context.spawn(self.keep_serving())
-        return replace(endpoint, table=table)
+        return endpoint
 
     async def _grant(
         self, home: HomeJob, node: NodeId, lease: Path, table: PlaceTable, pipes: tuple[str, ...] = ()
@@ -173,7 +173,8 @@ class HomeFiles:
         named = named_trees(home.meta.command, home.meta.cwd)
         grant = partial(server.grant, host=host, ports=ports, tmp_since_ns=since, tmp_named=named, pipes=pipes)
         try:
-            return await asyncio.to_thread(grant, home.id, home.epoch, node, lease)
+            door = await asyncio.to_thread(grant, home.id, home.epoch, node, lease)
+            return replace(door, table=table, in_memory=await asyncio.to_thread(home_memory.names_for, home.meta.uid))
         except OSError as error:
             raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from omcore.common.text import clean
 from omcore.errors import OmError, PeerUnreachable
+from omcore.files.places import home_memory
 from omcore.host.linux.net import listeners
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
@@ -23,6 +24,7 @@ from omcore.types import BY_HOME, JobId, NodeId, replace
 
 _FORGOTTEN_S = 3.0
 _MOST_FAILURES = 3  # of moves that met a bad moment; a held job may never leave that moment
+_RUN_AT_HOME = "Run such a job at its home: omview run --only {} -- COMMAND"
 
 
 class _Wait:
@@ -32,7 +34,6 @@ class _Wait:
         self.heard = 0.0
         self.is_served = False
         self.failures = 0
-        self.note = ""
 
 
 class Returns:
@@ -60,13 +61,13 @@ class Returns:
         for job, wait in list(self._waits.items()):
             if not wait.is_served and now - wait.heard > _FORGOTTEN_S:
                 del self._waits[job]
-                if wait.note and (home := self._jobs.homes.get(job)) and home.note == wait.note:
-                    self._say(home, "")
+                if home := self._jobs.homes.get(job):
+                    self._say_held(home, "")
 
     async def _serve(self, home: HomeJob, runner: NodeId, message: NeedsHome, wait: _Wait) -> None:
         serial, need = message.question.serial, message.question.need
         try:
-            if need.depends_on_listener and not await asyncio.to_thread(_has_listener, need):
+            if not await asyncio.to_thread(_is_here, need):
                 self._context.post(runner, StaysAway(home.id, HomeAnswer(serial)))
             elif obstacle := await self._obstacle(home, need, wait):
                 self._context.post(runner, StaysAway(home.id, HomeAnswer(serial, obstacle)))
@@ -84,8 +85,10 @@ class Returns:
             for one in away:
                 self._migrator.refuse_if_bound(one, self._context.me)
             if self._context.settings.drain:
-                self._wait_visibly(home, need, wait)
+                step = f"omview undrain {self._context.info.name}"
+                self._say_held(home, f"it waits to {need.words} at its home, which is drained: {step}")
                 return ""
+            self._say_held(home, "")
             for one in away:  # a part may need what its job has, so that comes too
                 await self._bring(one, need)
         except PeerUnreachable:
@@ -93,7 +96,8 @@ class Returns:
         except OmError as error:
             wait.failures += 1
             may_pass = any(one.moving for one in away) or (error.transient and wait.failures < _MOST_FAILURES)
-            return "" if may_pass or home.end is not None else clean(f"{error.text} {error.hint}".strip(), 1000)
+            if not may_pass and home.end is None:  # the error's own hint comes too late for the call
+                return f"{clean(error.text, 800)} {_RUN_AT_HOME.format(self._context.info.name)}"
         return ""
 
     async def _bring(self, home: HomeJob, need: HomeNeed) -> None:
@@ -107,33 +111,35 @@ class Returns:
         if home.end is None:
             self._settings.tell(home)
         for code, loss in zip(result.loss_codes, result.losses, strict=True):
-            if code not in accept:
+            if code not in move.accept:
                 self._notify(home, f"it had to return home to {need.words}. {loss}.")
 
-    def _wait_visibly(self, home: HomeJob, need: HomeNeed, wait: _Wait) -> None:
-        name = self._context.info.name
-        note = f"it waits to {need.words} at its home, which is drained: omview undrain {name}"
-        if wait.note != note:
-            wait.note = note
-            self._say(home, note)
-            self._notify(home, note)
+    def _say_held(self, home: HomeJob, text: str) -> None:
+        if home.held_call != text:
+            home.held_call = text
+            self._context.changed()
+            if text:
+                self._notify(home, text)
 
     def _explain(self, home: HomeJob, kind: str, text: str) -> None:
         """Keep a sentence for `omview jobs` and `omview why`."""
         if home.note != text:
             self._context.cluster.event(kind, home.meta.name, text, private=True)
-            self._say(home, text)
+            if home.end is None:
+                home.note = text
+                self._context.changed()
 
     def _notify(self, home: HomeJob, text: str) -> None:
         self._jobs.ancestry(home)[-1].terminal.tell(requests.Notice(f"{home.meta.name}: {text}"))
 
-    def _say(self, home: HomeJob, note: str) -> None:
-        if home.end is None:
-            home.note = note
-            self._context.changed()
 
-
-def _has_listener(need: HomeNeed) -> bool:
-    if need.kind == "abstract":
-        return listeners.at_abstract_name(need.subject)
-    return need.subject.isdigit() and listeners.at_port(need.kind, int(need.subject))
+def _is_here(need: HomeNeed) -> bool:
+    """Return whether home has what a call wants to meet."""
+    match need.kind:
+        case "abstract":
+            return listeners.at_abstract_name(need.subject)
+        case "tcp" | "udp":
+            return need.subject.isdigit() and listeners.at_port(need.kind, int(need.subject))
+        case "memory":
+            return home_memory.exists(need.subject)
+    return True

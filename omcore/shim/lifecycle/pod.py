@@ -63,6 +63,7 @@ from omcore.shim.side_socket import SideSocket
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped.home_calls import HomeCalls
 from omcore.shim.trapped.home_rules import HomeRules
+from omcore.shim.trapped.tripwires import Tripwires
 from omcore.shim.undo_log.remains import Remains
 
 _BLOCKED = 32  # the field of /proc/PID/stat
@@ -84,7 +85,8 @@ class Pod:
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), SideSocket(side))
         job.daemons = Daemons(lock)
         if hardening.home and hardening.away and os.uname().machine == "x86_64":
-            job.tracer.home = HomeCalls(HomeRules(hardening.home, hardening.own_net), job.tell_user)
+            rules = HomeRules(hardening.home, hardening.own_net)
+            job.tracer.home = HomeCalls(rules, Tripwires(hardening.home.in_memory), job.tell_user)
         self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
         self.files = files = UsedFiles(engine, host, hardening)
@@ -165,6 +167,8 @@ class Pod:
     def _start(self, call: StartCall) -> None:
         run = exec.prepared(call.run)
         self._starter = exec.Starter(run, self._hardening)
+        if self.job.tracer.home:
+            self.job.tracer.home.tripwires.lay()
         if run.task:
             if self.job.tracer.home:
                 pod_processes.note_own_filters(None)  # or the note would count as a leftover of the first task

@@ -160,6 +160,9 @@ class Recording:
         restore.on_rollback("its trapped calls", self._forget)
         if self._job.relay:
             self._job.relay.redirections.named.share_again()
+        if (home := self._job.tracer.home) and not self._job.forwarder.pid:  # a worker has its job's /dev/shm
+            restore.on_rollback("the names of its home's /dev/shm", home.tripwires.remove_all)
+            home.tripwires.lay()
         self.trap_calls()
         if (files := deputy_files.ENTRY.read(saved)) and self._job.relay:
             self._job.calls.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)

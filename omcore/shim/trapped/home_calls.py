@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from omcore.protocol.home_needs import HomeAnswer, HomeNeed, HomeQuestion, Kind
 from omcore.shim.trapped.home_rules import HomeRules
+from omcore.shim.trapped.tripwires import Tripwires
 
 HELD = -1
 """In the place of an error number: the call must not be made yet."""
@@ -25,6 +26,7 @@ _ERRORS: dict[Kind, int] = {
     "pipe": errno.EACCES,
     "lock": errno.ENOLCK,
     "watch": errno.ENOSPC,
+    "memory": errno.EACCES,
     "mapping": 0,  # home ends the job if two machines change the same bytes
 }
 """With what each kind of call fails if the job cannot return.  All can happen on any machine."""
@@ -45,8 +47,8 @@ class _Wait:
 class HomeCalls:
     """The held calls of one pod.  `tell_user` writes a line to the job's standard error."""
 
-    def __init__(self, rules: HomeRules, tell_user: Callable[[str], None]) -> None:
-        self.rules, self._tell_user = rules, tell_user
+    def __init__(self, rules: HomeRules, tripwires: Tripwires, tell_user: Callable[[str], None]) -> None:
+        self.rules, self.tripwires, self._tell_user = rules, tripwires, tell_user
         self.has_job = True  # False: only its daemons are left, which cannot move
         self._serials = itertools.count(int.from_bytes(os.urandom(6)))  # unlike any of an earlier pod
         self._waits: dict[int, _Wait] = {}  # by thread, the oldest first
@@ -63,7 +65,7 @@ class HomeCalls:
         now = time.monotonic()
         if now < self._silent_until.get(need, 0.0):
             return 0
-        if now < self._obstacle_until and not need.depends_on_listener:
+        if now < self._obstacle_until and not need.depends_on_listener and need.kind != "memory":
             return self._refuse(need, self._obstacle)
         wait = self._waits.get(thread)
         if wait is None or wait.question.need != need:

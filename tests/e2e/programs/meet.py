@@ -61,6 +61,11 @@ def mapped(path, flags=0):
     return mmap.mmap(fd, 4096)
 
 
+def appears(name):
+    while not os.path.exists(name):
+        os.sched_yield()
+
+
 def node():
     return socket.gethostname()
 

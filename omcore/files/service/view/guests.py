@@ -11,7 +11,7 @@ from collections.abc import Callable
 from omcore.files.service.view.loop import Loop
 from omcore.files.service.wire import SAME_BYTES, Key, failure
 from omcore.host.linux import procfs, syscalls
-from omcore.shim.view_calls import NOTICED_SIGNAL
+from omcore.shim.view_calls import NOTICE, NOTICE_MARK
 
 _REMEMBER_S = 1.0  # no thread's number is used again so soon
 _MOST_CREATED = 10_000
@@ -98,12 +98,12 @@ class Guests:
         """Return whether a thread only opens again what its job has had open."""
         return bool(self.restoring) and self._pod_of(thread) in self.restoring
 
-    def stop_for_shim(self, thread: int) -> bool:
+    def stop_for_shim(self, thread: int, tripwire: int = 0) -> bool:
         """Stop a thread for its shim as it leaves its call, if the shim serves its trapped calls and it has a job."""
         status, pod = procfs.status_or_empty(thread), self._pod_of(thread)
         if not pod or pod in self.restoring or (status.get("TracerPid"), status.get("Seccomp")) != (str(pod), "2"):
             return False
-        syscalls.queue_signal(int(status["Tgid"]), thread, NOTICED_SIGNAL)
+        syscalls.queue_signal(int(status["Tgid"]), thread, NOTICE.pack(*NOTICE_MARK, tripwire))
         return True
 
     def _pod_of(self, thread: int) -> int:

@@ -30,6 +30,7 @@ from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.mount_points import MountPoints
 from omcore.files.service.view.name_requests import NameRequests
 from omcore.files.service.view.recovery import Recovery
+from omcore.files.service.view.tripwires import Tripwires
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls
 from omcore.shim import view_calls
@@ -85,6 +86,7 @@ class View:
         self._mounted = ""  # the stamp of home's mount table for which they were made
         self._waiting: dict[tuple[Mount, int], KernelRequest] = {}
         self._mounting: Future[None] | None = None
+        self._tripwires: Future[None] | None = None  # their mounting
         self._shrinking = self._watching = False
         self._shrink_at, self._used = task.most_files, time.monotonic()
 
@@ -358,7 +360,18 @@ class View:
             await self._mounting
             self._mounted = call.mounts
         self._points.prepare(pid)
-        return await self._order(mounter.COPY)
+        tripwires = await self._copy_tripwires() if call.tripwires else []
+        return [*await self._order(mounter.COPY), *tripwires]
+
+    async def _copy_tripwires(self) -> list[int]:
+        if self._tripwires is None:
+            self._tripwires = spawn(self._mount_tripwires())
+        await self._tripwires
+        return await self._order(mounter.COPY_TRIPWIRES)
+
+    async def _mount_tripwires(self) -> None:
+        (device,) = await self._order(mounter.MOUNT_TRIPWIRES)
+        Tripwires(self._loop, self._guests, device)
 
     def _standing(self, guest: Guest) -> Standing:
         if guest.unused:

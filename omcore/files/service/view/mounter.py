@@ -32,8 +32,8 @@ from omcore.shim import view_calls
 from omcore.shim.view_calls import MOUNT_NAME
 from omcore.types import Account
 
-MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
-_STAGE = "/tmp"
+MOUNT, COPY, SYNC, SHRINK, TOUCH, MOUNT_TRIPWIRES, COPY_TRIPWIRES = range(7)
+_STAGE, _OF_TRIPWIRES = "/tmp", "/dev/shm"
 _MOST_TOUCHES = 100
 _STOCK = 400  # more than the mounts of a view
 _VIEW_ENDED, _ABORT_S = signal.SIGUSR1, 1.0
@@ -152,11 +152,13 @@ def _answer(caller: int, points: list[str], refusal: int) -> None:
 
 
 def _perform(what: int, path: str, points: list[str]) -> list[int]:
-    if what == MOUNT:
+    if what in (MOUNT_TRIPWIRES, COPY_TRIPWIRES):
+        path = _OF_TRIPWIRES
+    if what in (MOUNT, MOUNT_TRIPWIRES):
         device = fuse.mount(MOUNT_NAME, path, BLOCK, _devices.pop() if _devices else None)
         points.append(path)
         return [device]
-    if what == COPY:
+    if what in (COPY, COPY_TRIPWIRES):
         return [syscalls.copy_mounts(path)]
     if what == TOUCH:
         for _ in range(_MOST_TOUCHES):  # the kernel keeps no answer that a recall has overtaken
