@@ -193,7 +193,8 @@ def copied_locks(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
     for path in () if needs.worker else needs.locked:
         if place_of(path) in apart:
             text = row.text.format(owner=needs.name, thing=clean(path, 200))
-            yield Check.warning(row.code, text, row.hint, loss=True)
+            hint = "Try again when it has released the lock." if place_of(path) == "/dev/shm" else row.hint
+            yield Check.warning(row.code, text, hint, loss=True)
 
 
 def copied_shared_files(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory"]
+Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory", "memory lock"]
 LONGEST_SUBJECT = 300
 _WORDS: dict[Kind, str] = {
     "socket": "reach the socket {}",
@@ -18,6 +18,7 @@ _WORDS: dict[Kind, str] = {
     "watch": "watch {}",
     "mapping": "share the mapped file {}",
     "memory": "use /dev/shm/{}",
+    "memory lock": "lock {}",
 }
 
 

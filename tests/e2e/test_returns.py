@@ -198,7 +198,7 @@ def test_what_the_job_has_made_itself_keeps_it_away(meeting):
         assert job(f"(server := listen({address!r})) and send({address!r}) and receive(server)") == "42"
     assert job("mapped('new', os.O_CREAT).write(b'42')") == "2"
     assert job("os.mkfifo('pipe') or os.write(os.open('pipe', os.O_RDWR), b'42')") == "2"
-    assert job("lock('/dev/shm'), watch('/dev/shm') > 0") == "('locked', True)"
+    assert job("lock('/run'), watch('/dev/shm') > 0") == "('locked', True)"
     assert job("node()") == "node2"
     assert job.end() == (0, "")
 
@@ -411,6 +411,18 @@ def test_homes_names_in_memory_follow_a_job_and_go_when_home_removes_them(meetin
     assert job("open('/dev/shm/input')") == "ENOENT"
     assert job("sorted(os.listdir('/dev/shm')), node()") == "(['own', 'tree'], 'node3')"
     assert job("os.chdir('/dev/shm/tree/in'), node()") == "(None, 'node1')"
+
+
+@pytest.mark.usefixtures("in_memory")
+@pytest.mark.parametrize("start", ["node1", "node2"])
+def test_a_lock_on_a_new_file_in_memory_is_taken_at_home(meeting, start):
+    job = meeting.job(node=start)
+    job("open('/dev/shm/own', 'a').close()")
+    if start != "node2":
+        meeting.hosts.migrate(meeting.name, "node2")
+    assert meeting.home("open('own', 'a').close(), lock('own')") == "(None, 'locked')"
+    assert job("lock('/dev/shm/own', fcntl.LOCK_EX | fcntl.LOCK_NB)") == "EAGAIN"
+    assert job.end() == (0, "")
 
 
 @pytest.mark.usefixtures("in_memory")

@@ -102,7 +102,7 @@ class Returns:
 
     async def _bring(self, home: HomeJob, need: HomeNeed) -> None:
         # Whoever is about to lock or watch a directory has it open, which looks like a walk through a tree.
-        accept = (changed_numbers.CODE,) if need.kind in ("lock", "watch") else ()
+        accept = (changed_numbers.CODE,) if need.kind in ("lock", "memory lock", "watch") else ()
         move = requests.Migrate(home.id, "home", accept=("tcp_listen", *accept))
         result = await self._migrator.migrate(move, BY_HOME)
         home.write_down(replace(home.meta, needs_home=need.words))

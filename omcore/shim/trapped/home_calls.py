@@ -27,6 +27,7 @@ _ERRORS: dict[Kind, int] = {
     "lock": errno.ENOLCK,
     "watch": errno.ENOSPC,
     "memory": errno.EACCES,
+    "memory lock": 0,  # HDF5 locks each file that it writes, also in a job with a GPU
     "mapping": 0,  # home ends the job if two machines change the same bytes
 }
 """With what each kind of call fails if the job cannot return.  All can happen on any machine."""

@@ -90,6 +90,8 @@ class HomeRules:
     def _of_lock(self, caller: Caller) -> HomeNeed | None:
         if caller.signed(1) & fcntl.LOCK_UN or not (path := self._open_path(caller, 0)):
             return None
+        if f"{path}/".startswith("/dev/shm/") and not path.endswith(procfs.DELETED):  # whoever locks expects others
+            return _need("memory lock", path)
         status = _status_of_open(caller, 0)
         return _need("lock", path) if stat.S_ISDIR(status.mode) and self._is_homes(status) else None
 
