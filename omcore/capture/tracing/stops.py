@@ -249,6 +249,13 @@ def continue_held(pid: int, reported: bool = False) -> None:
         os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG)  # reported only once, to the tracer or to the parent
 
 
+def hold_new(pid: int) -> None:
+    """Hold a child that was sent SIGSTOP before its first instruction, and undo that signal; raises SeizeError."""
+    ptrace.hold(pid)
+    arrive(pid)
+    continue_held(pid)
+
+
 def drop_signal(pid: int, number: int) -> None:
     """Drop a pending signal of a held process, none of whose threads runs; raises SeizeError.
 

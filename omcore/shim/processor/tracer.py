@@ -124,9 +124,7 @@ class Tracer:
     def take_new(self, pid: int) -> None:
         """Trace and resume a child that was sent SIGSTOP before its first instruction, and needs only its trap."""
         try:
-            ptrace.hold(pid)
-            stops.arrive(pid)
-            stops.continue_held(pid)
+            stops.hold_new(pid)
             self.traced.add(pid)
             self._resume(pid)
         except SeizeError, ProcessLookupError:
