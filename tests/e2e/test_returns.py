@@ -255,18 +255,31 @@ def test_a_job_waits_for_a_drained_home(meeting):
     assert job.value() == "('locked', 'node1')"
 
 
-def test_a_job_is_lost_if_home_changes_the_same_bytes_of_its_mapped_file(meeting):
+def test_a_count_in_a_file_that_home_maps_later_is_right_or_the_job_is_lost(meeting):
     job = meeting.job()
     job("kept.append(mapped('counter', os.O_CREAT)), kept[0].write(b'0'), kept[0].flush()")
     meeting.home("kept.append(mapped('counter')), kept[0].seek(9), kept[0].write(b'x')")
     assert job("kept[0].write(b'1'), kept[0].flush()") == "(1, None)"
     # A line for the job would bring home's change with it.  So the job waits for a name instead.
-    job.begin("kept[0][2], os.mkdir('ready'), appears('go'), kept[0].write(b'2'), kept[0].flush()")
+    job.begin("kept[0][2], os.mkdir('ready'), appears('go'), count(kept[0], 2), kept[0].flush()")
     meeting.home("appears('ready')")
-    meeting.home("kept[0].seek(2), kept[0].write(b'2'), os.mkdir('go')")
+    meeting.home("count(kept[0], 2), os.mkdir('go')")
     status, errors = job.end()
-    assert status
-    assert f"changed the same bytes of the mapped file {meeting.directory}/counter" in errors
+    if status:
+        assert f"changed the same bytes of the mapped file {meeting.directory}/counter" in errors
+    else:  # home's search for mappings has told the node in time
+        assert meeting.home("kept[0][2]") == "2"
+
+
+def test_a_mapped_byte_that_is_written_back_late_never_replaces_homes(meeting):
+    job = meeting.job()
+    job("kept.append(mapped('counter', os.O_CREAT)), kept.append(open('log', 'wb', 0))")
+    job.begin("count(kept[0], 0), kept[1].write(b'counted'), appears('go')")  # that write takes no pages along
+    wait_for(lambda: meeting.home("open('log').read()") == "counted")
+    meeting.home("os.pwrite(os.open('counter', os.O_WRONLY), b'7', 0), os.mkdir('go')")
+    status, errors = job.end()
+    assert meeting.home("open('counter').read(1)") == "7"
+    assert not status or f"changed the same bytes of the mapped file {meeting.directory}/counter" in errors
 
 
 @pytest.mark.parametrize("sign", ["os.mkdir('ready')", "open('ready', 'w').close()", "os.rename('in', 'ready')"])

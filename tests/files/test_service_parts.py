@@ -10,7 +10,7 @@ import pytest
 
 from omcore.files.service import wire
 from omcore.files.service.server.hidden import Hidden
-from omcore.files.service.server.operations import changed_runs
+from omcore.files.service.server.operations import _write, changed_runs
 from omcore.files.service.view.cache import PASSING, Cache
 from omcore.files.service.view.loop import Future, spawn
 from omcore.files.service.view.made_up_errors import MadeUpErrors
@@ -56,6 +56,16 @@ def test_the_changed_runs_of_a_page_are_exactly_its_changed_bytes():
         before, after = (bytes(dice.choices(b"\0\0\n\xff", k=40)) for _ in range(2))
         changed = [at for start, end in changed_runs(before, after) for at in range(start, end)]
         assert changed == [at for at in range(40) if before[at] != after[at]]
+
+
+def test_a_mapped_page_is_refused_only_if_home_has_changed_the_same_bytes(tmp_path):
+    (counters := tmp_path / "counters").write_bytes(b"100")
+    with counters.open("r+b") as file:
+        for page in (b"200", b"100"):
+            with pytest.raises(OSError, check=lambda error: error.errno == wire.SAME_BYTES):
+                _write(file.fileno(), wire.Write(1, 0, page, before=b"000"))
+        _write(file.fileno(), wire.Write(1, 0, b"001", before=b"000"))
+    assert counters.read_bytes() == b"101"
 
 
 def test_a_waiter_continues_before_the_giver_does():

@@ -61,6 +61,10 @@ def mapped(path, flags=0):
     return mmap.mmap(fd, 4096)
 
 
+def count(memory, place):
+    memory[place] += 1
+
+
 def appears(name):
     while not os.path.exists(name):
         os.sched_yield()
