@@ -176,8 +176,8 @@ async def test_a_job_moves_although_its_shim_has_not_answered_the_start_yet(ash,
     await pair(ash, birch)
     start, started, unanswered, examined = Pod.start, LocalCopy.started, asyncio.Event(), asyncio.Event()
 
-    async def answer_late(pod, *args):
-        pid, pod.root_pid = await start(pod, *args), 0
+    async def answer_late(pod, *args, **options):
+        pid, pod.root_pid = await start(pod, *args, **options), 0
         unanswered.set()
         await examined.wait()
         pod.root_pid = pid

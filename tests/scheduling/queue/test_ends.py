@@ -40,11 +40,11 @@ def held_start(monkeypatch):
     """Holds the first start between its record and the call to its shim.  Gives the events `reached` and `go`."""
     start, reached, go = Pod.start, asyncio.Event(), asyncio.Event()
 
-    async def held(*arguments):
+    async def held(*arguments, **options):
         if not reached.is_set():
             reached.set()
             await go.wait()
-        return await start(*arguments)
+        return await start(*arguments, **options)
 
     monkeypatch.setattr(Pod, "start", held)
     return reached, go
