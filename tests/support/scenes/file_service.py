@@ -19,11 +19,12 @@ from pathlib import Path
 
 import pytest
 
+from omcore.capture.tracing import stops
 from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.process import SOCKET, ServerTask, ViewTask
 from omcore.host.linux import file_calls, syscalls
 from omcore.shim import view_calls
-from tests.support.waiting import wait_for
+from tests.support.waiting import WAIT_S, wait_for
 
 BASE, YOUNG_S = Path("/var/tmp"), 0.2
 SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys", "/mnt"), YOUNG_S))
@@ -88,7 +89,9 @@ def server_pid():
 
 
 def signal_server(number):
-    os.kill(server_pid(), number)
+    os.kill(pid := server_pid(), number)
+    if number == signal.SIGSTOP:  # its other threads answer until one of them has taken the signal
+        assert stops.wait_until_stopped(pid, time.monotonic() + WAIT_S)
 
 
 def is_locked(path):
