@@ -149,7 +149,7 @@ def test_no_lock_is_free_for_a_moment_in_a_rollback(hosts):
     rival = job.rival(*TAKE)
     job.do(UNREAD)
     job.stays("node3", "unread unix datagram")
-    job.do("s.close(); t.close()", "g = opened('/dev/shm/own'); flock(g, LOCK_EX)")  # now the original must end first
+    job.do("s.close(); t.close()", "g = opened('/run/own'); flock(g, LOCK_EX)")  # now the original must end first
     with failing(hosts, "node3"):
         job.stays("node3", "stays on node2")
     job.move("node3")

@@ -204,7 +204,8 @@ def test_named_pipes_that_it_makes_there_move_on_with_it(site):
     site.sh("touch later.go")
     wait_for((site.disk / "later.made").exists)
     site.cluster.migrate("later", "node3")
-    site.sh("mkfifo /tmp/foreign; ! omview run --on node2 -- cat /tmp/foreign")
+    reads = "omview run --on node2 -- sh -c 'cat /tmp/foreign; uname -n'"
+    assert site.sh(f"mkfifo /tmp/foreign; echo word >/tmp/foreign & {reads}") == "word\nnode1\n"
     assert site.sh("touch later.end; omview wait later >&2; omview logs later") == "open\nclosed\n"
 
 
