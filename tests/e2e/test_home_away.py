@@ -33,6 +33,14 @@ def site(whole_site):
     whole_site.cluster.end_jobs()
 
 
+def shut_down(site):
+    """Switch home off in order."""
+    site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
+    wait_for(lambda: not site.cluster.engine("node1"))
+    assert not site.pids("omview-files", "node1")
+    site.switch_off("node1")
+
+
 def test_a_node_has_a_grant_only_while_it_has_the_job(site):
     site.away("granted")
     for node in ("node3", "node2"):
@@ -124,10 +132,7 @@ def test_a_job_continues_after_an_orderly_reboot_of_its_home(site):
     site.away("survivor"), site.away("orphan")
     mounts = f"cut -d' ' -f1,5 /proc/{site.cluster.jobs('node2')['survivor']['pid']}/mountinfo"
     before = site.sh(mounts, "node2").splitlines()
-    site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
-    wait_for(lambda: not site.cluster.engine("node1"))
-    assert not site.pids("omview-files", "node1")
-    site.switch_off("node1")
+    shut_down(site)
     assert "for the files of its home" in site.cluster.until("survivor", "node2", state="stalled")["note"]
     site.refusal("resolve survivor takeover", "node2")
     assert "kill -s KILL orphan" in site.refusal("kill orphan", "node2")
@@ -184,7 +189,7 @@ def test_a_checkpoint_resumes_without_the_late_writes_of_the_paused_copy(site):
 def test_a_task_that_waits_for_home_outlives_the_expiry_of_its_lease(site):
     site.task("expired", WRITER.replace("exec 3>>", "exec 3>"))
     with site.paused("node3"):
-        site.switch_off("node1")
+        shut_down(site)  # a power cut would lose a task that writes
         wait_for(lambda: any("it is frozen" in (job["note"] or "") for job in site.cluster.jobs("node2").values()))
         wait_for(lambda: site.sh("grep -Els '^(State:.T|ShdPnd:.*40000$)' /proc/[0-9]*/status || true", "node2"))
         site.cluster.restart("node1")
