@@ -9,6 +9,7 @@ import fcntl
 import mmap
 import os
 import resource
+import select
 import shutil
 import signal
 import struct
@@ -538,7 +539,10 @@ def a_power_cut_in_a_lab_is_a_crash_although_the_kernel_runs_on(home, a, b):
     """It comes last, since it loses all jobs that have just written."""
     writer = Node("unplugged")
     writer(home / "f").write_text("1"), writer.barrier()
-    signal_server(signal.SIGKILL), shutil.rmtree(SERVER.task.place)
+    with open(os.pidfd_open(server_pid()), "rb", buffering=0) as server:
+        signal_server(signal.SIGKILL)
+        select.select([server], [], [])  # until then it has its port, and only its place keeps a second one out
+    shutil.rmtree(SERVER.task.place)
     SERVER.review()
     assert "crashed" in writer.barrier().lost
 
