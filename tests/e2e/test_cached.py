@@ -63,6 +63,10 @@ def test_a_program_creates_a_file_again_each_time_that_another_host_has_deleted_
         assert writer.stdout.readline() == b"made\n"
 
 
+def test_a_new_directory_has_none_of_the_names_of_one_that_was_renamed(cached, place):
+    shell(cached, place, "node1", "mkdir a a/c && mv a b && mkdir a && mkdir a/c")
+
+
 def test_the_view_loses_appends(cached, place):
     words = cached.words("node1", "sh", "-c", "exec 3>>log; echo open; read go; echo one >&3")
     with subprocess.Popen(words, cwd=place, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:

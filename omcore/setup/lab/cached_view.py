@@ -129,6 +129,9 @@ class CachedView:
     def rename(self, old: str, path: str) -> None:
         os.rename(f".{old}", self._new(path))
         self._told.pop(old, None)
+        if os.path.isdir(f".{path}"):  # the kernel's names inside it have moved along
+            for inside in [known for known in list(self._told) if known.startswith(f"{old}/")]:
+                self._told[path + inside.removeprefix(old)] = self._told.pop(inside)
 
     def unlink(self, path: str) -> None:
         os.unlink(f".{path}")
