@@ -10,6 +10,7 @@ import random
 import signal
 import sys
 import traceback
+from functools import partial
 
 import pytest
 
@@ -17,6 +18,7 @@ from omcore.host.linux import syscalls
 from tests.support.scenes import file_disks
 from tests.support.scenes.file_service import SERVER, Node, age, main, real_disk, signal_server
 from tests.support.scenes.file_turns import ALL_STEPS, CHANGES, LOOKS, MOST_S, SEED, TURNS, WAYS, Player, by_pipe, plant
+from tests.support.waiting import wait_for
 
 JUDGED = {}
 
@@ -42,13 +44,21 @@ def _play_round(players, way, name):
             process.kill(), process.join()
 
 
-def judge(home, mount, steps=ALL_STEPS):
+def _await_last_close(tops, step, path, other, _):
+    """libfuse keeps a removed file under a hidden name for as long as a reader has it open, also without omview."""
+    if step in ("replace", "copy", "turn_link", "remove", "rename"):
+        for directory in {(top / name).parent for top in tops for name in (path, other)}:
+            wait_for(lambda: not any(directory.glob(".fuse_hidden*")))  # noqa: B023  # called at once
+
+
+def judge(home, mount, steps=ALL_STEPS, settle=lambda *_: None):
     (disk := home / "disk").mkdir()
     with mount(disk) if mount is real_disk else contextlib.nullcontext(mount(disk)):
         tree, model = disk / "tree", disk / "model"
         plant(tree), plant(model)
         nodes = {name: Node(f"{name}-{home.name}") for name in ("first", "second")}
-        players = [Player(name, tree, model, steps, nodes.get(name), age) for name in ("home", *nodes)]
+        waits = {"age": age, "settle": partial(settle, (tree, model))}
+        players = [Player(name, tree, model, steps, nodes.get(name), **waits) for name in ("home", *nodes)]
         for name, way in (WAYS | {"pipe": by_pipe()}).items():
             _play_round(players, way, name)
             if name == "O_EXCL":
@@ -91,13 +101,13 @@ def on_ramfs(home, a, b):
 @scene
 def on_sshfs(home, a, b):
     """It has neither hard links nor files without a name."""
-    judge(home, file_disks.sshfs, LOOKS * 3 + CHANGES)
+    judge(home, file_disks.sshfs, LOOKS * 3 + CHANGES, _await_last_close)
 
 
 @scene
 def on_cached(home, a, b):
     """As on NFS, each name of a file has attributes of its own there, and a deleted file that is open gets a name."""
-    judge(home, file_disks.cached, LOOKS * 3 + CHANGES)
+    judge(home, file_disks.cached, LOOKS * 3 + CHANGES, _await_last_close)
 
 
 def _replace_carelessly(path, data):

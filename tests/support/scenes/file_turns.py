@@ -132,10 +132,13 @@ def _data(dice):
 
 
 class Player:
-    """A program at home or a job, perhaps on the `node` of a scene.  `age` waits until all files are old."""
+    """A program at home or a job, perhaps on the `node` of a scene.
 
-    def __init__(self, name, tree, model, steps, node=None, age=lambda: None):
-        self.name, self.node, self._steps, self._age = name, node, steps, age
+    `age` waits until all files are old.  `settle` is given each step, and waits until the disk has finished it.
+    """
+
+    def __init__(self, name, tree, model, steps, node=None, *, age=lambda: None, settle=lambda *_: None):
+        self.name, self.node, self._steps, self._age, self._settle = name, node, steps, age, settle
         self.tree, self.model = Tree(node(tree) if node else tree), Tree(model)
         self._dice = random.Random(f"{SEED} {name}")
 
@@ -150,6 +153,7 @@ class Player:
         ):
             got, right = self.tree.do(*step), self.model.do(*step)
             assert got == right, f"seed {SEED}: {self.name} got {got!r:.80} for {step[:3]}, and not {right!r:.80}"
+            self._settle(*step)
         if dice.random() < 0.05:
             self._age()
 
