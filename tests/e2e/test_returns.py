@@ -191,6 +191,17 @@ def test_what_a_job_holds_is_judged_before_it_leaves(meeting, kind):
     assert (bool(moved.returncode), job("node()")) == ((True, "node1") if status else (False, "node2"))
 
 
+def test_home_sees_no_name_appear_when_a_job_with_a_deleted_file_moves(meeting):
+    job = meeting.job(node="node1")
+    job("kept.append(open('in/old', 'w+b', 0)), kept[0].write(b'42'), os.unlink('in/old')")
+    watching = meeting.home("watch('in')")
+    for node in ("node2", "node3", "node1"):
+        meeting.hosts.migrate(meeting.name, node)
+        assert job("os.pread(kept[0].fileno(), 9, 0)") == "42"
+    meeting.home("os.mkdir('in/first')")
+    assert meeting.home(f"created({watching})") == "first"
+
+
 def test_what_the_job_has_made_itself_keeps_it_away(meeting):
     job = meeting.job()
     for address in ("door", "\0door", meeting.port):

@@ -280,7 +280,9 @@ TABLE = (
     ),
     Expected(
         "The name that `/proc` shows for a deleted file",
-        "It comes back as a memory file, by another name that it still has, or as `.deleted-…`.",
+        "It comes back as a memory file, by another name that it still has, as `#NUMBER`, or as `.deleted-…`. Other "
+        "programs can see a name for a moment only if it is a program, a named pipe, in `/dev/shm`, or on a disk "
+        "without `O_TMPFILE`.",
         _lost_name,
     ),
     Expected(

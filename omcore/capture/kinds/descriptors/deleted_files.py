@@ -1,7 +1,8 @@
 """Carries what CRIU gets wrong about deleted files and directories that are still open.
 
-CRIU recreates each under its old name and then removes it.  After `rm -r build; mkdir build` it would mistake the new
-directory for the old one, and it fails if the path now leads through a file.  So the image gets an unused name.
+CRIU recreates each under its old name and then removes it.  Other programs would find the file there for a moment.
+After `rm -r build; mkdir build` CRIU would mistake the new directory for the old one, and it fails if the path now
+leads through a file.  So the image gets an unused name, and `unnamed_files.py` makes a file without any where it can.
 CRIU makes the missing parents of a deleted directory too, but does not remove those.  Nor does it remove
 the link through which it opens a deleted file, if that open fails.
 
@@ -15,15 +16,18 @@ import stat
 from collections.abc import Iterable
 
 from omcore.capture import image_entries
-from omcore.capture.criu_fields import FileEntry, Remap
+from omcore.capture.criu_fields import FileEntry, RegularFile, Remap
 from omcore.capture.stored import RelayEntry
 from omcore.capture.temp_files.file_state import ACLS, attributes_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.host.linux import procfs
 
 Attributes = dict[str, dict[str, bytes]]
 """The extended attributes of each deleted file, by "PID FD" of one of its descriptors."""
 
 
+NEW_NAME = ".deleted-"
+"""How a name begins that stands for that of a deleted file."""
 _LINK = b".cr_link"
 ENTRY = RelayEntry("attributes", Attributes)
 
@@ -48,7 +52,7 @@ def prepare(images: int) -> list[bytes]:
                 file.name = _directory_name(file.name, contested=len(needed_by[file.name]) > 1)
                 left.extend(above for above in _upwards(file.name)[1:] if not os.path.lexists(above))
             else:
-                file.name = _file_name(file.name)
+                file.name = _file_name(file.name, keeps_name=_is_known_by_name(file))
                 if not os.path.lexists(file.name + _LINK):
                     left.append(file.name + _LINK)
     return left
@@ -63,15 +67,22 @@ def remove_left(left: Iterable[bytes]) -> None:
             continue  # CRIU did not get so far, or used another name of the same directory
 
 
-def _file_name(path: bytes) -> bytes:
-    """Return `path` if CRIU can recreate a deleted file there, or else a new name in the nearest writable ancestor."""
+def _is_known_by_name(file: RegularFile) -> bool:
+    """Later moves recognise libraries, semaphores and named pipes by the names that /proc shows."""
+    mode = file.mode or stat.S_IFREG
+    is_code = bool(file.build_id or mode & stat.S_IXUSR)
+    return is_code or not stat.S_ISREG(mode) or place_of(file.path) in ("/dev/shm", RUN)
+
+
+def _file_name(path: bytes, keeps_name: bool) -> bytes:
+    """Return a new name in the nearest writable ancestor; `path` if it `keeps_name`, and CRIU can make it there."""
     if path.endswith(b"//"):  # FUSE, and so home's files, give a file of O_TMPFILE the name "/"
         path = path[:-1] + b"#0"
     existing = [above for above in _upwards(path)[1:] if os.path.lexists(above)]
     place = next(filter(_may_change, existing), None)
     name = os.path.basename(path)
     unnamed = name.startswith(b"#")  # `unnamed_files.py` knows such a file by its name, and needs its directory
-    if place is None or (place == existing[0] and not unnamed):
+    if place is None or (place == existing[0] and keeps_name and not unnamed):
         return path  # without a place: a memory file, or a library that an update has replaced
     return os.path.join(place, name if unnamed else _new_name())
 
@@ -85,7 +96,7 @@ def _directory_name(path: bytes, contested: bool) -> bytes:
 
 
 def _new_name() -> bytes:
-    return b".deleted-" + os.urandom(8).hex().encode()
+    return f"{NEW_NAME}{os.urandom(8).hex()}".encode()
 
 
 def _upwards(path: bytes) -> list[bytes]:

@@ -1,7 +1,7 @@
-"""Carries a file made with O_TMPFILE so that linkat() can still give it a name.
+"""Restores files that have no name without giving them one: deleted files, and those made with O_TMPFILE.
 
-CRIU makes a file with a name and deletes that, and the kernel never links such a file again.  So the pod makes the file
-as the program did, and CRIU opens it through the descriptor of a stand-in process.
+CRIU makes a file with a name and deletes that.  Other programs see the name meanwhile, and linkat() can never give such
+a file another.  So the pod makes it with O_TMPFILE, and CRIU opens it through the descriptor of a stand-in process.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from io import BufferedReader
 
 from omcore.capture import criu_images, image_entries
 from omcore.capture.criu_fields import FileEntry, Ghost, GhostChunk, Remap, Timeval
+from omcore.capture.kinds.descriptors.deleted_files import NEW_NAME
 from omcore.host.linux import procfs
 
 _BEFORE = "before-{}"  # an image as it came, for another restore from the same images
@@ -20,7 +21,7 @@ _MOST = 256  # the pod has all of them open at once; CRIU restores the others in
 
 
 def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
-    """Recreate O_TMPFILE files before the restore.  `hold` starts a process that keeps them open, and returns its PID.
+    """Recreate such files before the restore.  `hold` starts a process that keeps them open, and returns its PID.
 
     Raises OSError, ValueError or KeyError.
     """
@@ -37,7 +38,8 @@ def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
         for remap in ghosts:
             place, name = os.path.split(files[remap.file_id].regular.path)
             unnamed = name.startswith("#") and name[1:].isdigit()  # the kernel's name for such a file
-            wanted = unnamed and remap.stand_in not in made and len(made) < _MOST
+            is_renamed = name.startswith(NEW_NAME) and not (files[remap.file_id].regular.mode or 0) & stat.S_IXUSR
+            wanted = (unnamed or is_renamed) and remap.stand_in not in made and len(made) < _MOST
             if wanted and (fd := _make(images, remap.stand_in, place)) >= 0:
                 made[remap.stand_in] = fd
         if not made:
@@ -61,7 +63,7 @@ def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
 
 
 def _make(images: int, number: int, place: str) -> int:
-    """Recreate a saved O_TMPFILE file and return its descriptor; -1 on failure, which leaves the file to CRIU."""
+    """Recreate a saved file and return its descriptor; -1 on failure, which leaves the file to CRIU."""
     fd = -1
     try:
         fd = os.open(place, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)

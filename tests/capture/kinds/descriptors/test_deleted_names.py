@@ -10,6 +10,7 @@ from tests.support.capturekit import GHOST, LINKED, encode, encoded, regular, re
 
 PIPE = {1: 2, 2: 9, 18: {1: 9}}
 DIRECTORY = stat.S_IFDIR | 0o755
+PROGRAM = stat.S_IFREG | 0o755
 
 
 def prepared(images, path, mode=0o100644):
@@ -22,9 +23,14 @@ def prepared(images, path, mode=0o100644):
     return images.paths()[1], parents
 
 
-@pytest.mark.parametrize(("name", "mode"), [("a", 0o100644), ("gone/a", 0o100644), ("build", DIRECTORY)])
-def test_a_deleted_file_keeps_a_name_that_can_be_made_again(images, tmp_path, name, mode):
+@pytest.mark.parametrize(("name", "mode"), [("a", PROGRAM), ("gone/a", PROGRAM), ("build", DIRECTORY)])
+def test_a_deleted_program_or_directory_keeps_a_name_that_can_be_made_again(images, tmp_path, name, mode):
     assert prepared(images, tmp_path / name, mode)[0] == str(tmp_path / name)
+
+
+@pytest.mark.parametrize("name", ["a", "gone/a"])
+def test_the_name_of_a_deleted_file_never_comes_back(images, tmp_path, name):
+    assert prepared(images, tmp_path / name)[0].startswith(f"{tmp_path}/.deleted-")
 
 
 @pytest.mark.parametrize(("name", "made"), [("#7", "#7"), ("gone/#7", "#7"), ("/", "#0"), ("gone//", "#0")])
@@ -37,7 +43,7 @@ def test_the_link_that_a_failed_restore_leaves_is_removed(images, tmp_path, is_f
     link = tmp_path / "a.cr_link"
     if is_foreign:
         link.touch()
-    _, left = prepared(images, tmp_path / "a")
+    _, left = prepared(images, tmp_path / "a", PROGRAM)
     link.touch()
     deleted_files.remove_left(left)
     assert link.exists() == is_foreign
@@ -45,7 +51,7 @@ def test_the_link_that_a_failed_restore_leaves_is_removed(images, tmp_path, is_f
 
 def test_a_deleted_file_whose_path_leads_through_a_file_gets_another_name(images, tmp_path):
     (tmp_path / "build").touch()
-    assert prepared(images, tmp_path / "build/a")[0].startswith(f"{tmp_path}/.deleted-")
+    assert prepared(images, tmp_path / "build/a", PROGRAM)[0].startswith(f"{tmp_path}/.deleted-")
 
 
 def test_a_deleted_directory_is_not_taken_for_its_successor(images, tmp_path):
