@@ -26,7 +26,8 @@ MOST_COPIED = 16 << 20
 FENCED = errno.EKEYREVOKED
 SAME_BYTES = errno.EBADE
 """The error of a `Write` with `before`: another machine has changed bytes that it changes too."""
-GONE, ATTRIBUTES, CONTENT = range(3)
+GONE, ATTRIBUTES, CONTENT, REMOVED = range(4)
+"""What a `Recall` is about.  The last is for a directory whose removal no event has told."""
 NOT_LENT = -1
 """As the kind of an entry: the name may have changed already."""
 

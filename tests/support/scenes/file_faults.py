@@ -16,6 +16,7 @@ import struct
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -223,6 +224,23 @@ def a_lock_by_name_on_sshfs_orders_what_homes_programs_do(home, a, b):
         node(disk / "lock").mkdir()
         assert os.readlink(node(disk / "current")) == turn
         node(disk / "lock").rmdir()
+
+
+@scene
+def a_directory_that_is_removed_on_sshfs_while_it_is_open_is_empty(home, a, b):
+    sh("mkdir disk; cd disk; mkdir removed replaced other", home)
+    file_disks.sshfs(home / "disk")
+    node = Node("removed-on-sshfs")
+    for name, change in (("removed", "rmdir removed"), ("replaced", "mv -T other replaced")):
+        directory = os.open(node(home / "disk" / name), os.O_RDONLY)
+        sh(change, home / "disk")
+        assert error_of(partial(os.stat, dir_fd=directory), "inside") == errno.ENOENT
+        assert os.listdir(directory) == []
+        node.barrier()
+        assert error_of(partial(os.stat, dir_fd=directory), "inside") == errno.ENOENT
+        assert os.listdir(directory) == []
+        os.close(directory)
+    assert not node.barrier().lost
 
 
 @scene

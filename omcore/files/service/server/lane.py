@@ -192,6 +192,8 @@ class Lane:
         except OSError as error:
             if error.errno == errno.EAGAIN and self._waits_for_lock(peer, request, others_are_quiet):
                 return
+            if error.errno == errno.ESTALE and (place := getattr(request.call, "place", None)):
+                self.loans.tell_if_removed(peer, place.key)
             answer = wire.Answer(error=error.errno or errno.EIO)
         except ValueError, OverflowError:
             answer = wire.Answer(error=errno.EINVAL)

@@ -27,6 +27,7 @@ from omcore.files.service.wire import (
     ATTRIBUTES,
     CONTENT,
     GONE,
+    REMOVED,
     Answer,
     Facts,
     Key,
@@ -215,6 +216,11 @@ class Loans:
         self._read_bytes *= bool(self._read)
         for item in recalled:
             self._recall(item, ATTRIBUTES)  # that drops pages too, but does not say that anybody has written
+
+    def tell_if_removed(self, peer: Peer, key: Key) -> None:
+        """Explain an ESTALE, which would otherwise mean that the directory may be anywhere."""
+        if self._tree.is_removed(key):
+            self._send(peer, Recall(REMOVED, key))
 
     def forget_name(self, loan: Loan, name: bytes) -> None:
         """End the loan of a name without a recall."""

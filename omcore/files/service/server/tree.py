@@ -102,6 +102,13 @@ class LaneHandles:
                 return self.remember(found)
         return self.remember(handle)
 
+    def is_removed(self, key: Key) -> bool:
+        """Return whether a directory of which there is a handle exists no more."""
+        try:
+            return key in self._directories and not os.fstat(self._directories[key].fd).st_nlink
+        except OSError as error:
+            return error.errno in (errno.ESTALE, errno.ENOENT)
+
     def remember(self, directory: Handle) -> Handle:
         """Make a directory reachable by its key for a while, and return the handle for that."""
         if (key := directory.key) not in self._directories:

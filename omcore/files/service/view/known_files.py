@@ -201,6 +201,8 @@ class Nodes:
                 if node.listing and (child := node.listing.children.get(recall.name)):
                     child.removed = recall.removed and child.is_directory
                 self.unbind(node, recall.name)
+            elif recall.what == wire.REMOVED:
+                node.removed = True
             else:
                 self.outdate(node, recall.what)
 

@@ -359,7 +359,10 @@ class NameRequests:
         return b""
 
     async def opendir(self, call: KernelRequest) -> bytes:
-        await self.refresh(node := self._nodes.of(call))
+        node = self._nodes.of(call)
+        if not (node.facts.watched or node.frozen or self.points.is_preparing(call.thread)):
+            node.sure = False  # without events, only a handle of its own tells home that it is removed
+        await self.refresh(node)
         if not node.facts.may & os.R_OK:
             raise failure(errno.EACCES)
         self._reading[handle := next(self._link.handle_numbers)] = [], False
