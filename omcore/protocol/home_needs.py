@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory", "memory lock"]
+Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory", "memory lock", "keys"]
 LONGEST_SUBJECT = 300
 _WORDS: dict[Kind, str] = {
     "socket": "reach the socket {}",
@@ -19,6 +19,7 @@ _WORDS: dict[Kind, str] = {
     "mapping": "share the mapped file {}",
     "memory": "use /dev/shm/{}",
     "memory lock": "lock {}",
+    "keys": "use the keys in {}",
 }
 
 

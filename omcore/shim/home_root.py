@@ -123,6 +123,10 @@ class HomeRoot:
         except OSError:
             return False  # at home, the mapping is right in any case
 
+    def wanted_keys(self) -> str:
+        """Return where the keys are for which the view has stopped the job last; raises OSError."""
+        return view_calls.ask(self.view, view_calls.AskStanding(self._grant), _ANSWER_S)[0].standing.wanted_keys
+
     def refuse_locks(self, pids: list[int]) -> None:
         """Raise `Refused` if home holds a lock for one of these processes."""
         for lock in self.locks_of(pids):

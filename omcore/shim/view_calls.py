@@ -26,7 +26,8 @@ MOUNT_NAME = "omview-home"
 NOTICED_ERROR = errno.ERESTART
 """How a view ends a call for `trapped/noticed_calls.py`."""
 NOTICE = struct.Struct("3i12x8sQ")
-"""The siginfo that it sends then: `NOTICE_MARK`, and the number of the tripwire that the call has touched, or 0."""
+"""The siginfo that it sends then: `NOTICE_MARK`, and the number of the call's tripwire, or `ABOUT_KEYS`, or 0."""
+ABOUT_KEYS = 1  # no tripwire has this number
 NOTICE_MARK = (19, 0, -1, b"omview\0\0")  # SIGSTOP, no error, SI_QUEUE and a value; the kernel rewrites the sender
 
 
@@ -145,6 +146,7 @@ class Standing(msgspec.Struct, frozen=True):
     locks: tuple[HeldLock, ...] = ()
     view_stalled_s: float = 0.0  # as `stalled_s`, of anybody's request, such as the engine's before a move
     unused: bool = False  # it has touched none of home's places: it neither waits for home, nor can it be lost
+    wanted_keys: str = ""  # where the keys are for which it was stopped last
 
 
 class Counts(msgspec.Struct, frozen=True):

@@ -381,7 +381,7 @@ def login(hosts):
 
 @pytest.mark.parametrize("start", ["node1", "node2"])
 def test_the_directory_of_the_login_is_homes(login, meeting, start):
-    meeting.home(f"os.chdir({login!r}), open('input', 'w').write('7'), open('krb5cc', 'w').write('ticket')")
+    meeting.home(f"os.chdir({login!r}), open('input', 'w').write('7')")
     meeting.home("kept.append(open('busy', 'w')), fcntl.flock(kept[0], fcntl.LOCK_EX)")
     job = meeting.job(node=start)
     assert job(f"os.chdir({login!r}) or open('input').read()") == "7"
@@ -390,11 +390,45 @@ def test_the_directory_of_the_login_is_homes(login, meeting, start):
     assert job("kept[0].write(b'2'), node()") == "(1, 'node3')"
     assert meeting.home("open('output').read()") == "42"
     assert job("lock('busy', fcntl.LOCK_EX | fcntl.LOCK_NB)") == "EAGAIN"
-    assert job("open('krb5cc').read()") == "EACCES"
     meeting.home("kept.clear()")
     MEETINGS["socket"](meeting, job)
     assert job("kept[0].write(b'!'), node()") == "(1, 'node1')"
     assert meeting.home("open('output').read()") == "42!"
+
+
+USES_OF_KEYS = {
+    "file": ("open('krb5cc').read()", "ticket"),
+    "inside": ("open('credentials/token').read()", "secret"),
+    "missing": ("os.path.exists('credentials/other')", "False"),
+    "listing": ("os.listdir('credentials')", "['token']"),
+    "new": ("os.mkdir('containers')", "None"),
+}
+
+
+@pytest.fixture
+def keys(login, meeting):
+    """Those of a login, since a lab has the home directory of whoever runs the tests."""
+    meeting.home(f"os.chdir({login!r}), open('krb5cc', 'w').write('ticket')")
+    meeting.home("os.mkdir('credentials'), open('credentials/token', 'w').write('secret')")
+    return login
+
+
+@pytest.mark.parametrize("use", USES_OF_KEYS)
+def test_a_job_returns_for_its_users_keys(keys, meeting, use):
+    call, value = USES_OF_KEYS[use]
+    job = meeting.job()
+    seen = job(f"os.chdir({keys!r}), sorted(os.listdir()), os.access('krb5cc', os.R_OK), node()")
+    assert seen == "(None, ['credentials', 'krb5cc'], True, 'node2')"
+    assert (job(call), job("node()")) == (value, "node1")
+    wait_for(lambda: f"has returned home to use the keys in {keys}" in meeting.omview("why", meeting.name))
+
+
+def test_a_job_that_cannot_return_is_refused_the_keys_and_told_why(keys, meeting):
+    job = meeting.job("--not", "node1")
+    job(f"os.chdir({keys!r})")
+    calls = [USES_OF_KEYS[use][0] for use in ("file", "inside", "listing", "new")]
+    assert [job(call) for call in calls] == ["EACCES"] * len(calls)
+    assert f"only at its home can the job use the keys in {keys}/credentials, so that fails." in job.end()[1]
 
 
 @pytest.fixture

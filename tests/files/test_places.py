@@ -43,8 +43,8 @@ def cluster(**node):
     return begun(machine("a", NFS), machine("b", NFS, **node))
 
 
-def at_home(found, work, *paths, keys=()):
-    table = table_for(found, work, keys)
+def at_home(found, work, *paths):
+    table = table_for(found, work)
     return [path for path in paths if table and table.is_at_home(path)]
 
 
@@ -113,9 +113,10 @@ def test_on_one_disk_nothing_comes_from_home():
 
 
 def test_a_laptop_s_job_gets_all_but_the_node_s_own_places():
-    paths = (ANN, "/opt/x", "/var/x", "/usr/local/bin", "/usr/bin", "/etc", "/tmp/x", "/var/tmp/x", "/dev/shm", "/fast")
-    found, keys = laptop(tops=TOPS | {"/fast": DIRECTORY}), (f"{ANN}/.ssh",)
-    assert at_home(found, Work(ANN), *paths, "/var/lib/sss/pipes", *keys, keys=keys) == list(paths[:4])
+    homes = [ANN, f"{ANN}/.ssh", "/opt/x", "/var/x", "/usr/local/bin"]
+    nodes = ["/usr/bin", "/etc", "/tmp/x", "/var/tmp/x", "/dev/shm", "/fast", "/var/lib/sss/pipes"]
+    found = laptop(tops=TOPS | {"/fast": DIRECTORY})
+    assert at_home(found, Work(ANN), *homes, *nodes) == homes
     assert not table_for(found, Work(ANN)).independent
 
 
@@ -196,8 +197,8 @@ def test_a_lock_file_is_known_by_a_word_of_its_name():
 def test_a_command_line_appends_through_home_unless_one_kernel_has_the_disk():
     appended = in_use.appended_directories(("sh", "-c", "sim >out 2>>$LOGS/errors"), "/", ("LOGS=/proc/../nowhere",))
     assert appended == ("/nowhere",)
-    work, keys = Work(ANN, appended=(ANN,)), (f"{ANN}/.ssh",)
-    assert at_home(cluster(), work, ANN, "/usr", *keys, keys=keys) == [ANN]
+    work = Work(ANN, appended=(ANN,))
+    assert at_home(cluster(), work, ANN, "/usr") == [ANN]
     assert not at_home(begun(machine("a", NFS), machine("a", NFS)), work, ANN)
 
 

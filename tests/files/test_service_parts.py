@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from omcore.files.service import wire
-from omcore.files.service.server.hidden import Hidden
+from omcore.files.service.server.hidden import FollowedPaths
 from omcore.files.service.server.operations import _write, changed_runs
 from omcore.files.service.view.cache import PASSING, Cache
 from omcore.files.service.view.loop import Future, spawn
@@ -134,7 +134,7 @@ def test_hidden_names_stay_hidden_while_a_directory_on_the_way_is_closed(tmp_pat
     def refuse(*_):  # root would get through a real one
         raise PermissionError
 
-    hidden, name = Hidden([str(tmp_path / "keys")]), (file_calls.status(-1, bytes(tmp_path)).identity, b"keys")
+    hidden, name = FollowedPaths([str(tmp_path / "keys")]), (file_calls.status(-1, bytes(tmp_path)).identity, b"keys")
     monkeypatch.setattr(file_calls, "status", refuse)
     monkeypatch.setattr(os, "open", refuse)
     hidden.refresh()

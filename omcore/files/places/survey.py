@@ -44,7 +44,6 @@ _IMAGES, _OF_CONTAINERS = ("overlay", "squashfs"), ("/var/lib", "/var/snap", "/s
 """In these places a machine may have hundreds of images, and mounts more all the time."""
 _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
-KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
 _LOCAL_LOCKS = {"nolock", "local_lock=all", "local_lock=flock", "local_lock=posix"}  # options of NFS
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
@@ -58,11 +57,6 @@ class Command(msgspec.Struct, frozen=True):
     words: tuple[str, ...] = ()
     path: str = os.defpath
     variables: tuple[str, ...] = ()  # NAME=VALUE
-
-
-def keys(uid: int) -> tuple[str, ...]:
-    """Return the paths of a user's keys, which no other node may read."""
-    return tuple(os.path.join(home_directory(uid), name) for name in KEYS)
 
 
 def home_directory(uid: int) -> str:

@@ -46,8 +46,8 @@ def is_proven(proof: Proof, directory: str) -> bool:
     return proof.is_shared(directory) and not _is_private(proof, directory)
 
 
-def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTable | None:
-    """Return the job's places on the node; None if all are the node's.  `keys` are the paths that home hides."""
+def table_for(proof: Proof, work: Work) -> PlaceTable | None:
+    """Return the job's places on the node; None if all are the node's."""
     home, node, proven = proof.home, proof.node, is_proven(proof, work.directory)
     own, home_system = (*home.own_paths, *node.own_paths), _has_home_system(proof, work, proven)
     needed = [path for path in (work.directory, *work.named) if not is_proven(proof, path)]
@@ -72,10 +72,10 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
         if is_within(path, *KERNEL, *own):
             return False
         if proof.is_shared(path) and proof.region_of(path) in appended:
-            return not is_within(path, *keys)
+            return True
         if place := _temporary(path):
             return is_temporary_at_home(path, place)
-        if proof.is_shared(path) or is_within(path, *keys, *_ACCOUNTS):
+        if proof.is_shared(path) or is_within(path, *_ACCOUNTS):
             return False
         if path == "/":
             return not proven
@@ -90,7 +90,7 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
         return True
 
     links = {top for top, kind in home.tops.items() if kind.startswith("->") and node.tops.get(top) == kind}
-    paths = {"/", *home.tops, *node.tops, *proof.regions, *own, *keys, *KERNEL, *TEMPORARY, *_ACCOUNTS, _BY_HAND}
+    paths = {"/", *home.tops, *node.tops, *proof.regions, *own, *KERNEL, *TEMPORARY, *_ACCOUNTS, _BY_HAND}
     paths |= {*data, *OF_HOME}
     chosen: dict[str, bool] = {}
     for path in sorted((path for path in paths if not is_within(path, *links)), key=lambda path: (len(path), path)):

@@ -28,6 +28,7 @@ class ServerTask(msgspec.Struct, frozen=True, tag=True):
     hide: tuple[str, ...]
     young_s: float = 60.0  # for so long after a change, each open() of a file asks home
     owner: Account | None = None  # unless that is the engine's user; see `owners.py`
+    keys: tuple[str, ...] = ()  # unlike what it must `hide`, a job has these at home
 
 
 class ViewTask(msgspec.Struct, frozen=True, tag=True):

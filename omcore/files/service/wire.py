@@ -26,6 +26,8 @@ MOST_COPIED = 16 << 20
 FENCED = errno.EKEYREVOKED
 SAME_BYTES = errno.EBADE
 """The error of a `Write` with `before`: another machine has changed bytes that it changes too."""
+KEYS = errno.EREMOTE
+"""The error of a request for the user's keys, which never leave home."""
 GONE, ATTRIBUTES, CONTENT, REMOVED = range(4)
 """What a `Recall` is about.  The last is for a directory whose removal no event has told."""
 NOT_LENT = -1
@@ -60,6 +62,7 @@ class Facts(Attributes, frozen=True, array_like=True):
     lasting: bool = True  # its stamp will also show a change that is made while no server runs
     fails_at_close: bool = False  # its disk may report the error of a write only then
     birth: int = 0  # 0 if its disk keeps none
+    has_keys: bool = False  # to open it fails with `KEYS`
 
     @property
     def stamp(self) -> Stamp:

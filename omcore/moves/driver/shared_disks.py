@@ -88,7 +88,7 @@ class SharedDisks:
         found, told = await self._prove(node, work, actor, account, within_s)
         if told.lacks_program:
             work = replace(work, home_system=True)
-        table, proven = table_for(found, work, survey.keys(_uid(account))), is_proven(found, work.directory)
+        table, proven = table_for(found, work), is_proven(found, work.directory)
         if table is None:
             return Placement(None, proven)
         no_view = [one for one in told.no_view if one.code != _SYSTEM_CRIU or table.is_at_home("/usr")]

@@ -26,6 +26,7 @@ _ERRORS: dict[Kind, int] = {
     "pipe": errno.EACCES,
     "lock": errno.ENOLCK,
     "watch": errno.ENOSPC,
+    "keys": errno.EACCES,
     "memory": errno.EACCES,
     "memory lock": 0,  # HDF5 locks each file that it writes, also in a job with a GPU
     "mapping": 0,  # home ends the job if two machines change the same bytes

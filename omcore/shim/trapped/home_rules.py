@@ -66,6 +66,10 @@ class HomeRules:
             return None  # the kernel refuses such arguments too, and names the error
         return None
 
+    def need_of_keys(self) -> HomeNeed:
+        """Return the need of a call that the view has stopped in front of the user's keys; raises OSError."""
+        return _need("keys", self._home.wanted_keys())
+
     def _of_address(self, caller: Caller) -> HomeNeed | None:
         address = caller.socket_address()
         family = int.from_bytes(address[:2], "little")

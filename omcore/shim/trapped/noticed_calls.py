@@ -1,8 +1,8 @@
 """Holds the calls that need home and that the filter cannot trap.  The view notices them, when they look up a name.
 
 They are the open() of a named pipe that the job has not made, a connect() to another's socket by an address as long as
-CRIU's, and any call that touches one of `tripwires.py`.  The view ends such a call with an error that nothing else
-gives, and sends the thread a marked SIGSTOP, which stops it for the tracer before it can see that error.
+CRIU's, and any call that touches the user's keys or one of `tripwires.py`.  The view ends such a call with an error
+that nothing else gives, and sends the thread a marked SIGSTOP, which stops it for the tracer before it sees that error.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol.home_needs import LONGEST_SUBJECT, HomeNeed
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, X86, TrappedThread
 from omcore.shim.trapped.home_calls import HELD, HomeCalls
-from omcore.shim.view_calls import NOTICE, NOTICE_MARK, NOTICED_ERROR
+from omcore.shim.view_calls import ABOUT_KEYS, NOTICE, NOTICE_MARK, NOTICED_ERROR
 
 _PATH_ARGUMENT = {"open": 0, "creat": 0, "openat": 1, "openat2": 1}
 _CALLS = set(X86_64.values()) - {X86_64["rt_sigreturn"]}  # which leaves any value as its result
@@ -30,11 +30,14 @@ def judge(thread: int, home: HomeCalls) -> int:
     """Hold or refuse the call of a thread that has stopped at the view's signal; raises SeizeError or OSError."""
     if (caller := _refused_call(thread)) is None:
         return RUNS
-    if tripwire := NOTICE.unpack_from(ptrace.signal_of(thread))[-1]:
-        return _judge_tripwire(caller, tripwire, home)
-    if not caller.name:
+    subject = NOTICE.unpack_from(ptrace.signal_of(thread))[-1]
+    if subject == ABOUT_KEYS:
+        need = home.rules.need_of_keys()
+    elif subject:
+        return _judge_tripwire(caller, subject, home)
+    elif not caller.name:
         return RUNS
-    if caller.name == "connect":
+    elif caller.name == "connect":
         need = HomeNeed("socket", caller.socket_address()[2:].partition(b"\0")[0])
     else:
         need = HomeNeed("pipe", os.fsencode(caller.text(_PATH_ARGUMENT[caller.name]))[-LONGEST_SUBJECT:])

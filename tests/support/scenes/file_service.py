@@ -27,7 +27,8 @@ from omcore.shim import view_calls
 from tests.support.waiting import WAIT_S, wait_for
 
 BASE, YOUNG_S = Path("/var/tmp"), 0.2
-SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys", "/mnt"), YOUNG_S))
+KEYS = f"{BASE}/keys", f"{BASE}/token", f"{BASE}/later"
+SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", ("/mnt",), YOUNG_S, keys=KEYS))
 """It hides the nodes' mounts, which a real home does not have: each node would mount all earlier ones."""
 SCENES = {}
 _DISK = Path("/mnt/.disk")  # what BASE covers
@@ -274,11 +275,15 @@ def a_fenced_job_cannot_write_and_loses_its_locks(home, a, b):
 
 @scene
 def hidden_keys_and_live_sockets_are_out_of_reach(home, a, b):
-    sh("mkdir keys; echo secret >keys/key", BASE)
-    assert os.listdir(a(BASE / "keys")) == os.listdir(a(BASE / "store")) == os.listdir(a("/proc")) == []
+    sh("mkdir keys; echo secret >keys/key; echo secret >token", BASE)
+    assert os.listdir(a(BASE / "store")) == os.listdir(a("/proc")) == []
+    keys, token, later = map(a, KEYS)
+    for attempt in (keys.iterdir, (keys / "key").stat, (keys / "no").stat, token.read_text, token.unlink, later.mkdir):
+        with pytest.raises(PermissionError):
+            attempt()
     os.mkfifo(home / "pipe")
     with socket.create_server(f"{home}/socket", family=socket.AF_UNIX):
-        for attempt in (a(BASE / "keys/key").read_text, a(home / "socket").unlink, a(home / "pipe").read_text):
+        for attempt in (a(home / "socket").unlink, a(home / "pipe").read_text):
             with pytest.raises(OSError):
                 attempt()
 

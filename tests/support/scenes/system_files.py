@@ -102,7 +102,7 @@ async def each_user_has_their_own_rights():
         assert await bob.say("cat /srv/bob/notes") == "of bob"
         for who, path in ((ana, "bob/notes"), (bob, "ana/notes"), (bob, "song"), (ana, "of-root")):
             assert "Permission denied" in await who.say(f"cat /srv/{path}")
-        assert await ana.say(f"find /srv/ana/.ssh /srv/ana/.local/state/omview {ash.places.state} -type f 2>&-") == ""
+        assert await ana.say(f"find /srv/ana/.local/state/omview {ash.places.state} -type f 2>&-") == ""
         assert await bob.say("umask 027; echo new > /srv/bob/made") == ""
         made = os.stat("/srv/bob/made")
         assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (BOB, BOB, 0o640)
@@ -114,6 +114,8 @@ async def each_user_has_their_own_rights():
             assert (status["Uid"].split(), status["Gid"].split()) == ([str(ANA)] * 4,) * 2
             assert status["Groups"].split() == [str(ANA), str(MUSIC)]
             assert pid == mounter or not int(status["CapPrm"], 16)  # the mounter has those of its own namespace
+        assert await ana.say("cat /srv/ana/.ssh/key") == "secret"
+        assert await ana.say("stat -f -c %T /srv/ana") != "fuseblk"  # it has returned home for that
 
 
 async def no_user_reaches_the_service():

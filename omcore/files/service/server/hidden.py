@@ -1,8 +1,10 @@
 """What no node may reach at home, and home's mount table.
 
-A hidden directory appears empty, and a hidden file cannot be opened.  Both are known by their inodes, so another name
-does not help.  They are also known by their names, so that keys which are made later are hidden from the start.
-The only names that a hidden directory shows are `lock` and `user` in /run.
+A *masked* directory appears empty, as it does to a job at home.  The only names that one shows are `lock` and `user` in
+/run.  *Keys* are there for a job at home, so a look inside them fails with `wire.KEYS`, and the job returns.
+
+Both are known by their inodes, so another name does not help.  They are also known by their names, so that keys which
+are made later are hidden from the start.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import stat
 import threading
 from collections.abc import Iterable
 from pathlib import PurePath
@@ -24,19 +27,20 @@ _OWN = ("/proc", "/sys", "/dev", "/run")  # a pod has its own
 _OF_THE_KERNEL = tuple("proc sysfs devtmpfs devpts cgroup cgroup2 debugfs tracefs bpf nsfs".split())
 
 
-class Hidden:
-    """The hidden places.  `refresh` follows them when they are made or replaced."""
+class FollowedPaths:
+    """The files at some paths.  `refresh` follows them when they are made or replaced."""
 
     def __init__(self, paths: Iterable[str]) -> None:
-        self.paths = (*_OWN, *paths)
+        self.paths = tuple(paths)
         self.inodes: dict[Identity, int] = {}  # held open, or another file might get the number
         self.names: set[tuple[Identity, bytes]] = set()
         self.ways: set[tuple[Identity, bytes]] = set()  # the names that lead to them
-        self.shown: dict[Identity, set[bytes]] = {}  # by its hidden directory
-        with contextlib.suppress(OSError):
-            names = {os.fsencode(os.path.basename(place)) for place in run_places.OF_HOME}
-            self.shown[file_calls.status(-1, b"/run").identity] = names
         self.refresh()
+
+    def includes(self, directory: Identity, name: bytes, status: file_calls.Statx) -> bool:
+        """Return whether a name in a directory is one of these files.  A symbolic link only leads there."""
+        has_name = (directory, name) in self.names and not stat.S_ISLNK(status.mode)
+        return has_name or status.identity in self.inodes
 
     def refresh(self) -> None:
         """Find out what the paths stand for now.  What was hidden stays so until it is deleted."""
@@ -62,6 +66,23 @@ class Hidden:
             with contextlib.suppress(OSError):
                 if not os.fstat(fd).st_nlink:
                     os.close(self.inodes.pop(identity))
+
+
+class Hidden:
+    """The masked directories and the keys."""
+
+    def __init__(self, masked: Iterable[str], keys: Iterable[str] = ()) -> None:
+        self.masked = FollowedPaths((*_OWN, *masked))
+        self.keys = FollowedPaths(keys)
+        self.shown: dict[Identity, set[bytes]] = {}  # by their masked directory
+        with contextlib.suppress(OSError):
+            names = {os.fsencode(os.path.basename(place)) for place in run_places.OF_HOME}
+            self.shown[file_calls.status(-1, b"/run").identity] = names
+
+    def refresh(self) -> None:
+        """Find out what their paths stand for now."""
+        self.masked.refresh()
+        self.keys.refresh()
 
 
 class MountTable:
@@ -101,7 +122,7 @@ class MountTable:
 
     def points(self, hidden: Hidden) -> list[bytes]:
         """Return the mount points that a node may enter."""
-        closed = tuple(f"{path}/" for path in hidden.paths)
+        closed = tuple(f"{path}/" for path in (*hidden.masked.paths, *hidden.keys.paths))
         kinds = {mount.point: mount.kind for mount in self._mounts if not f"{mount.point}/".startswith(closed)}
         for place in filter(run_places.identity, (*run_places.OF_HOME, run_places.runtime_directory(os.geteuid()))):
             if around := mount_at(place, self._mounts):

@@ -40,8 +40,9 @@ class Listings:
 
     def scan(self, peer: Peer, directory: Handle, call: wire.Scan) -> Names:
         """Return the next names.  Raises ESTALE if the listing was begun by a descriptor that it cannot do without."""
-        if self._tree.is_hidden(directory):
+        if self._tree.is_masked(directory):
             return self._shown(directory, call.position)
+        self._tree.check_visible(directory)
         kept = self._readers.pop((peer, call.handle), None)
         if kept and (not call.position or kept.key != directory.key):
             os.close(kept.fd)

@@ -60,7 +60,7 @@ class Server:
         syscalls.set_name(b"omview-files")
         self._task, self._calls = task, process.listen(task.place)
         self._grants, self._escrow = Grants(task.store, linked=task.owner is not None), Escrow()
-        self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
+        self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store), task.keys), MountTable()
         self._boot, self._incarnation = procfs.read_file(procfs.BOOT_ID), _incarnation(task.place)
         tree = LaneHandles(self._hidden, self._mounts, task.young_s)
         self._tmp = KeptTmp(task.store, self._boot, tuple(self._with_tmp()), tree)

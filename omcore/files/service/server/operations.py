@@ -163,7 +163,8 @@ class Operations:
 
     def _list(self, loan: Loan, directory: Handle, also: tuple[bytes, ...]) -> Answer:
         facts = self._facts(loan.peer, directory)  # first, so that a change during the listing makes them stale
-        complete = bool(facts.may & os.R_OK) and self._tree.mounts.kind(directory.mount) != "autofs"
+        is_readable = bool(facts.may & os.R_OK) and not facts.has_keys
+        complete = is_readable and self._tree.mounts.kind(directory.mount) != "autofs"
         names = self.listings.scan(loan.peer, directory, wire.Scan(loan.place, 0)) if complete else []
         if not complete or len(names) == wire.MOST_NAMES or not self._tells_all(directory, names):
             return Answer(facts=facts, entries=tuple(self._entry(loan, directory, name) for name in also))

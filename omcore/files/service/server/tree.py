@@ -16,7 +16,7 @@ import msgspec
 
 from omcore.files.service.server import descriptors
 from omcore.files.service.server.hidden import Hidden, Identity, MountTable
-from omcore.files.service.wire import NO_END, Facts, Key, Place, failure
+from omcore.files.service.wire import KEYS, NO_END, Facts, Key, Place, failure
 from omcore.host.linux import file_calls, syscalls
 from omcore.host.linux.file_calls import Statx
 
@@ -34,7 +34,8 @@ class Handle(msgspec.Struct, frozen=True):
     key: Key
     identity: Identity
     mount: int
-    hidden: bool = False
+    masked: bool = False
+    has_keys: bool = False
     foreign: bool = False  # another user's, in a directory like /tmp
 
     @property
@@ -194,42 +195,60 @@ class LaneHandles:
         found = file_calls.status(fd, cached=True)
         target = os.readlink(b"", dir_fd=fd) if stat.S_ISLNK(found.mode) else b""
         key = self._aliases.of(self._key(_volume(directory, name, found), found, target))
-        hidden = self._hides(directory, name, found)
-        return Handle(fd, key, found.identity, found.mount, hidden, _is_foreign(directory, found))
+        return Handle(
+            fd,
+            key,
+            found.identity,
+            found.mount,
+            masked=self._masks(directory, name, found),
+            has_keys=self._hidden.keys.includes(directory.identity, name, found),
+            foreign=_is_foreign(directory, found),
+        )
 
     def _key(self, volume: int, found: Statx, target: bytes) -> Key:
         """An inode's number may be used again within one tick of the clock, so its type and target count too."""
         birth = found.birth if self.mounts.guarantees(found.mount).birth else 0
         return volume, found.identity[1], ((birth ^ zlib.crc32(target)) << 4 | found.mode >> 12) & NO_END
 
-    def _hides(self, directory: Handle, name: bytes, found: Statx) -> bool:
-        by_name = (directory.identity, name) in self._hidden.names and not stat.S_ISLNK(found.mode)
-        return by_name or found.identity in self._hidden.inodes or self.mounts.is_of_kernel(found.mount)
+    def _masks(self, directory: Handle, name: bytes, found: Statx) -> bool:
+        return self._hidden.masked.includes(directory.identity, name, found) or self.mounts.is_of_kernel(found.mount)
+
+    def is_masked(self, handle: Handle) -> bool:
+        """Return whether no job may use this file, not even at home."""
+        return handle.masked or handle.identity in self._hidden.masked.inodes
+
+    def has_keys(self, handle: Handle) -> bool:
+        """Return whether a job may use this file only at home."""
+        return handle.has_keys or handle.identity in self._hidden.keys.inodes
 
     def is_hidden(self, handle: Handle) -> bool:
         """Return whether no node may use this file."""
-        return handle.hidden or handle.identity in self._hidden.inodes
+        return self.is_masked(handle) or self.has_keys(handle)
 
     def check_visible(self, handle: Handle) -> None:
         """Refuse a hidden file."""
         if self.is_hidden(handle):
-            raise failure(errno.EACCES)
+            raise failure(errno.EACCES if self.is_masked(handle) else KEYS)
 
     def _check_inside(self, directory: Handle, name: bytes) -> None:
         check_name(name)
-        if self.is_hidden(directory) and name not in self.shown_in(directory):
+        if not self.is_masked(directory):
+            self.check_visible(directory)
+        elif name not in self.shown_in(directory):
             raise failure(errno.ENOENT)
 
     def shown_in(self, directory: Handle) -> set[bytes]:
-        """Return the names that a hidden directory shows."""
+        """Return the names that a masked directory shows."""
         return self._hidden.shown.get(directory.identity, set())
 
     def check_change(self, directory: Handle, name: bytes) -> None:
         """Refuse to make, remove or rename what is hidden, or a name that leads there."""
         check_name(name)
         self.check_visible(directory)
-        if (directory.identity, name) in self._hidden.ways:
+        if (directory.identity, name) in self._hidden.masked.ways:
             raise failure(errno.EACCES)
+        if (directory.identity, name) in self._hidden.keys.ways:
+            raise failure(KEYS)
 
     def look(self, directory: Handle, name: bytes) -> tuple[Key, Statx, bytes]:
         """Return the key, the status and the link's target of a name.  A mount on it is not contacted."""
@@ -246,16 +265,17 @@ class LaneHandles:
             return None if waits else self._facts(key, found, target, "")
         path = b"/proc/self/fd/%d/%s" % (directory.fd, name)
         shown = None if target and _is_foreign(directory, found) else target
-        return self._facts(key, found, shown, "" if self._hides(directory, name, found) else path)
+        has_keys = self._hidden.keys.includes(directory.identity, name, found)
+        return self._facts(key, found, shown, "" if self._masks(directory, name, found) else path, has_keys)
 
     def facts(self, handle: Handle, cached: bool = False) -> Facts:
         """Describe the file of a handle."""
         found = file_calls.status(handle.fd, cached=cached)
         target = os.readlink(b"", dir_fd=handle.fd) if stat.S_ISLNK(found.mode) else b""
-        path = "" if cached or self.is_hidden(handle) else handle.path
-        return self._facts(handle.key, found, None if handle.foreign else target, path)
+        path = "" if cached or self.is_masked(handle) else handle.path
+        return self._facts(handle.key, found, None if handle.foreign else target, path, self.has_keys(handle))
 
-    def _facts(self, key: Key, found: Statx, target: bytes | None, path: str | bytes) -> Facts:
+    def _facts(self, key: Key, found: Statx, target: bytes | None, path: str | bytes, has_keys: bool = False) -> Facts:
         may, has_attributes = os.R_OK | os.X_OK if stat.S_ISDIR(found.mode) else 0, False
         if stat.S_ISLNK(found.mode):
             may = os.R_OK | os.W_OK | os.X_OK
@@ -274,6 +294,7 @@ class LaneHandles:
             lasting=disk.mapped_change_time,
             fails_at_close=not disk.one_machine,
             birth=max(0, min(found.birth, NO_END)),
+            has_keys=has_keys,
         )
 
     def revalidate(self, place: Place) -> None:

@@ -30,6 +30,7 @@ class Guest:
         self.unsafe: dict[int, int] = {}  # by volume, its last change that a power cut at home could undo
         self.erased: set[bytes] | None = set()  # at the top of home's /tmp, by reboots; None: any name may be
         self.may_map = False  # it has asked to map a file for writing, or has come with one that is open for that
+        self.wanted_keys = ""  # the path of those that it has asked for last
         self.created: dict[tuple[str, int], Key] = {}  # its latest new files, by the device and inode that it sees
 
     def note_created(self, device: str, inode: int, key: Key) -> None:
@@ -98,12 +99,12 @@ class Guests:
         """Return whether a thread only opens again what its job has had open."""
         return bool(self.restoring) and self._pod_of(thread) in self.restoring
 
-    def stop_for_shim(self, thread: int, tripwire: int = 0) -> bool:
+    def stop_for_shim(self, thread: int, subject: int = 0) -> bool:
         """Stop a thread for its shim as it leaves its call, if the shim serves its trapped calls and it has a job."""
         status, pod = procfs.status_or_empty(thread), self._pod_of(thread)
         if not pod or pod in self.restoring or (status.get("TracerPid"), status.get("Seccomp")) != (str(pod), "2"):
             return False
-        syscalls.queue_signal(int(status["Tgid"]), thread, NOTICE.pack(*NOTICE_MARK, tripwire))
+        syscalls.queue_signal(int(status["Tgid"]), thread, NOTICE.pack(*NOTICE_MARK, subject))
         return True
 
     def _pod_of(self, thread: int) -> int:

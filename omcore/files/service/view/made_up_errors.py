@@ -9,11 +9,13 @@ from __future__ import annotations
 import errno
 from functools import partial
 
+from omcore.files.service import wire
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import KernelRequest
 from omcore.files.service.view.known_files import Nodes
 from omcore.files.service.view.loop import Loop
 from omcore.forwarding import fuse
+from omcore.shim.view_calls import ABOUT_KEYS, NOTICED_ERROR
 
 SHORTAGES = {
     errno.EMFILE: "its home's file server cannot open more files; raise `ulimit -Hn` for the engine there",
@@ -62,6 +64,8 @@ class MadeUpErrors:
             self._walks.pop(call.thread, None)
         if not number or number == errno.ENOSYS or number >= _FIRST_OF_KERNEL:
             return errno.EIO  # the kernel takes ENOSYS to mean that it need never ask again
+        if number == wire.KEYS:
+            return self._hold_for_keys(call)
         if number in SHORTAGES:
             self._lose(call, SHORTAGES[number])
         elif number == errno.ESTALE and is_last:
@@ -72,6 +76,11 @@ class MadeUpErrors:
             self._walks[call.thread] = walk = _SecondWalk()
             self._loop.later(_FORGET_S, partial(self._forget, call.thread, walk))
         return number
+
+    def _hold_for_keys(self, call: KernelRequest) -> int:
+        if guest := self._guests.of(call.thread):
+            guest.wanted_keys = self._nodes.of(call).shown()
+        return NOTICED_ERROR if self._guests.stop_for_shim(call.thread, ABOUT_KEYS) else errno.EACCES
 
     def _follow(self, call: KernelRequest, is_missing: bool) -> None:
         if call.request.operation == fuse.LOOKUP and self.is_second_try(call):

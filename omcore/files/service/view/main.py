@@ -383,6 +383,7 @@ class View:
         now = time.monotonic()
         return Standing(
             lost=guest.lost,
+            wanted_keys=guest.wanted_keys,
             stalled_s=now - min((call.since for call in waiting), default=now),
             waiting=tuple(call.thread for call in waiting),
             locks=tuple(self._locks.of(guest)),

@@ -365,6 +365,8 @@ class NameRequests:
         await self.refresh(node)
         if not node.facts.may & os.R_OK:
             raise failure(errno.EACCES)
+        if node.facts.has_keys:
+            raise failure(wire.KEYS)
         self._reading[handle := next(self._link.handle_numbers)] = [], False
         self.in_use.opened(handle, node)
         call.undo += partial(self._reading.pop, handle), partial(self.in_use.closed, handle)
