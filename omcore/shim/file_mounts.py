@@ -38,7 +38,7 @@ class ShippedFiles:
         self._binds = [(fd, target) for fd, target in self._binds if target not in self.old.files]
         targets = {target for _, target in self._binds}
         for path in self._covers:
-            _cover(path, targets)
+            cover_directory(path, targets)
         for fd, target in self._binds:
             _make_place(target, self._covers)
             if fd in self._detached:
@@ -54,7 +54,7 @@ class ShippedFiles:
         return [os.path.realpath(path) for path in (*self._covers, *targets)]
 
 
-def _cover(path: str, targets: set[str]) -> None:
+def cover_directory(path: str, targets: set[str]) -> None:
     """Mount a tmpfs over a directory, and bind-mount its original entries into it, except for the `targets`."""
     old = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     entries = [(name, os.lstat(f"/proc/self/fd/{old}/{name}")) for name in os.listdir(old)]

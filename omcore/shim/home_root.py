@@ -41,6 +41,7 @@ class HomeRoot:
         self.names = home.names
         self._attach = view_calls.Attach(self._grant, home.independent, home.mounts, bool(home.in_memory))
         self.in_memory = home.in_memory
+        self.time_zone = home.time_zone
         self.view = os.open(home.view, os.O_PATH | os.O_CLOEXEC)
 
     def become(self, private: list[str]) -> list[str]:

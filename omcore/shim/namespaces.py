@@ -21,7 +21,7 @@ from omcore.capture.temp_files.run_places import LOCKS, USERS
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import tap
 from omcore.host.linux.removable import DISKS
-from omcore.shim import own_root, ssh_config
+from omcore.shim import home_zone, own_root, ssh_config
 from omcore.shim.file_mounts import ShippedFiles, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
@@ -165,6 +165,8 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
         confirm(config, "tap")
     if covers:
         points += cover(covers)
+    if home and home.time_zone:
+        points += home_zone.give(*home.time_zone)
     if home:
         home.begin(points)
     if config.maps:  # the engine for all users opens no more of the kernel to its guests than it must

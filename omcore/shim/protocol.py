@@ -54,6 +54,7 @@ class HomeSpec(msgspec.Struct, kw_only=True):
     mounts: str
     passages: Sequence[str]
     in_memory: Sequence[tuple[bytes, bool]] = ()  # the names in home's /dev/shm, and whether each is a directory
+    time_zone: tuple[str, bytes] | None = None  # home's name and rules, if the pod's /etc has others
 
 
 class PodConfig(Call, kw_only=True):

@@ -98,9 +98,17 @@ def test_a_job_of_root_without_groups_does_not_get_those_of_an_engine(cluster):
 
 
 @ZONES
-def test_without_tz_a_job_has_the_time_zone_of_its_node(cluster):
+def test_a_job_that_moves_keeps_the_time_zone_of_its_home(cluster):
     first, away, back = journey(cluster, "zones", "env", "-u", "TZ")
-    assert (away["zone"], back["zone"]) == ("+0545", first["zone"])
+    assert first["zone"] == away["zone"] == back["zone"] != "+0545"
+
+
+@ZONES
+@pytest.mark.parametrize(("home", "node"), [("node2", "node1"), ("node2", "node3"), ("node1", "node3")])
+def test_a_job_starts_with_the_time_zone_of_its_home(cluster, home, node):
+    dates = "unset TZ; date -d @1700000000; TZ=Etc/UTC date -d @0; readlink /etc/localtime | sed 's,.*zoneinfo/,,'"
+    job = cluster.omview(home, "run", "--on", node, "--", "sh", "-c", dates)
+    assert job.stdout == cluster.on(home, "sh", "-c", dates).stdout, job.stderr
 
 
 def test_a_saved_job_resumes_where_its_files_have_another_device(cluster):

@@ -368,7 +368,7 @@ TABLE = (
         "[the system engine](all-users.md) those of the user database. They decide which files it can open.",
     ),
     Expected(
-        "The local time zone, unless `TZ` is set",
+        "The local time zone with `--files check`, unless `TZ` is set",
         "It is the node's `/etc/localtime`, which a program may read again at any time. To keep one zone, start the "
         "job with it: `TZ=Europe/Rome omview run …`.",
     ),

@@ -57,6 +57,7 @@ _AF_UNIX, _SOCK_STREAM = 1, 1
 SIGNALS_OF_LIBC = (32, 33)
 """The C library refuses to read or set these, but its posix_spawn() leaves them ignored."""
 _HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
+_LINK_ITSELF = 0x100  # AT_SYMLINK_NOFOLLOW
 _PUNCH_HOLE = 3
 
 LibraryCall = tuple[object, ...]
@@ -124,9 +125,10 @@ def abort_mount(place: str) -> None:
     checked(libc.umount2(os.fsencode(place), _MNT_FORCE | _NOFOLLOW), "umount")
 
 
-def copy_mounts(place: str) -> int:
+def copy_mounts(place: str, follows: bool = True) -> int:
     """Copy a directory's mount and those below it, for `attach_mounts` in any mount namespace."""
-    return checked(libc.syscall(NATIVE["open_tree"], _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
+    flags = _COPY_ALL | os.O_CLOEXEC | (0 if follows else _LINK_ITSELF)
+    return checked(libc.syscall(NATIVE["open_tree"], _HERE, os.fsencode(place), flags), place)
 
 
 def attach_mounts(copy: int, place: str) -> None:

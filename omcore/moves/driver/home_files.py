@@ -18,7 +18,7 @@ from omcore.errors import PeerUnreachable, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import LEASE
 from omcore.files.missing import has_all
-from omcore.files.places import home_memory, temporary
+from omcore.files.places import home_memory, temporary, time_zone
 from omcore.files.service.server.kept_tmp import named_trees
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
@@ -36,6 +36,11 @@ ASK_S, _REVIVE_S = 10.0, 5.0
 def _revoke(lease: Path) -> None:
     """The server ends the grant within a second."""
     lease.unlink(missing_ok=True)
+
+
+def _described(door: HomeDoor, uid: int) -> HomeDoor:
+    """Add what a job has of its home without being served.  Blocks."""
+    return replace(door, in_memory=home_memory.names_for(uid), time_zone=time_zone.local_zone())
 
 
 class HomeFiles:
@@ -174,7 +179,7 @@ class HomeFiles:
         grant = partial(server.grant, host=host, ports=ports, tmp_since_ns=since, tmp_named=named, pipes=pipes)
         try:
             door = await asyncio.to_thread(grant, home.id, home.epoch, node, lease)
-            return replace(door, table=table, in_memory=await asyncio.to_thread(home_memory.names_for, home.meta.uid))
+            return await asyncio.to_thread(_described, replace(door, table=table), home.meta.uid)
         except OSError as error:
             raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 
