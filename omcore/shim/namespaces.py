@@ -157,6 +157,8 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
         files.detach()
         points += home.become(config.apart)
         covers |= home.names
+        if userns and config.home and config.home.etc:
+            covers |= ssh_config.included(root=os.stat("/etc").st_uid)
         confirm(config, "home")
     points += files.mount()
     confirm(config, "files")

@@ -12,22 +12,23 @@ _FOLDER = "/etc/ssh"
 _MOST_FILES, _MOST_BYTES = 64, 1 << 20
 
 
-def included() -> dict[str, bytes]:
-    """Return the included files that ssh accepts outside a pod.  Call it before a user namespace hides owners."""
+def included(root: int = 0) -> dict[str, bytes]:
+    """Return the included files that ssh accepts outside a pod.  `root` is the owner that root's files show."""
     found: dict[str, bytes] = {}
-    waiting = _includes(_of_root(f"{_FOLDER}/ssh_config") or b"")
+    waiting = _includes(_of_root(f"{_FOLDER}/ssh_config", root) or b"")
     while waiting and len(found) < _MOST_FILES:
         path = waiting.pop()
-        if path not in found and (text := _of_root(path)) is not None:
+        if path not in found and (text := _of_root(path, root)) is not None:
             found[path] = text
             waiting += _includes(text)
     return found
 
 
-def _of_root(path: str) -> bytes | None:
+def _of_root(path: str, root: int) -> bytes | None:
     try:
         about = os.stat(path)
-        if about.st_uid or about.st_mode & 0o022 or about.st_size > _MOST_BYTES or not os.path.isfile(path):
+        is_trusted = about.st_uid == root and not about.st_mode & 0o022
+        if not is_trusted or about.st_size > _MOST_BYTES or not os.path.isfile(path):
             return None
         with open(path, "rb") as file:
             return file.read()

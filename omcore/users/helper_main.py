@@ -29,11 +29,11 @@ from omcore.protocol import frames, records
 from omcore.shim import main as shim
 from omcore.shim.protocol import PodConfig
 from omcore.users import actions, cgroups
+from omcore.users.namespace import map_to_themselves
 
 _LENGTH = struct.Struct(">I")
 _MOST_BYTES = 4 << 20
 _MOST_DESCRIPTORS = 8
-_MOST_GROUPS = 340  # lines of a map that the kernel takes
 _FINISHING = {"directory", "signal", "kill", "renice", "read", "who"}
 _FINISHING |= {f"files.scratch:{step}" for step in ("settle", "keep", "spool", "unspool")}
 """What an engine of another build may still ask for: see `standalone.py`."""
@@ -169,13 +169,7 @@ def _map(pid: int, who: list[Any]) -> None:
     syscalls.keep_capabilities()
     become(uid, gid, groups)
     syscalls.hold_identity_capabilities()
-    for name, text in (
-        ("setgroups", "deny"),
-        ("uid_map", f"{uid} {uid} 1"),
-        ("gid_map", "".join(f"{group} {group} 1\n" for group in sorted({gid, *groups})[:_MOST_GROUPS])),
-    ):
-        with open(f"/proc/{pid}/{name}", "w", encoding="ascii") as file:
-            file.write(text)
+    map_to_themselves(pid, uid, [gid, *groups])
 
 
 def _directory(task: dict[str, Any], _: list[int]) -> dict[str, Any]:

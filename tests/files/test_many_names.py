@@ -12,6 +12,7 @@ from omcore.files.service.view.known_files import Nodes
 from omcore.files.service.view.loop import Future, spawn
 from omcore.files.service.view.name_requests import NameRequests
 from omcore.files.service.view.names_ahead import NamesAhead
+from omcore.files.service.view.shown_owners import ShownOwners
 
 
 def facts(number, mode=stat.S_IFREG):
@@ -23,7 +24,7 @@ class Home:
 
     def __init__(self, count):
         self.numbers, self.asked, self.facts = list(range(1, count + 1)), Counter(), facts(0, stat.S_IFDIR)
-        self.nodes = Nodes(None, None)
+        self.nodes = Nodes(None, None, ShownOwners())
         self.nodes.meet = lambda *_: None
         self.nodes.root = self.nodes.learn(self.facts)
         points = SimpleNamespace(is_preparing=lambda _: False)

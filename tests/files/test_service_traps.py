@@ -4,6 +4,7 @@ import json
 import os
 import sys
 import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -30,10 +31,25 @@ def test_through_the_service(troubles, name):
     assert not troubles[name], troubles[name]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file a group that its owner is not in")
-def test_a_change_of_group_that_the_view_cannot_make_fails():
-    with tempfile.NamedTemporaryFile(dir="/tmp") as file:
-        os.chown(file.name, 61235, 61236)
-        script = f"from tests.support.scenes.file_traps import regroup; regroup({file.name!r})"
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of other users")
+def test_a_job_sees_owners_and_groups_as_at_home_and_can_change_what_it_may():
+    user, colleague, group = 61235, 61236, 61237
+    files = {
+        "": (colleague, group, 0o2777),
+        "private": (user, user, 0o640),
+        "common": (user, group, 0o660),
+        "own.tmp": (user, group, 0o660),
+        "their.tmp": (colleague, group, 0o644),
+        "theirs": (colleague, group, 0o666),
+        "of-root": (0, 0, 0o666),
+    }
+    with tempfile.TemporaryDirectory(dir="/tmp") as project:
+        for name, (uid, gid, mode) in files.items():
+            (path := Path(project, name)).touch()
+            os.chown(path, uid, gid)
+            path.chmod(mode)
+        script = f"from tests.support.scenes.file_traps import among_colleagues; among_colleagues({project!r})"
         done = as_nobody([sys.executable, "-c", script], ROOT, 120, fuse=True)
-        assert (json.loads(done.stdout), os.stat(file.name).st_gid) == (["regroup", ""], 61236)
+        assert json.loads(done.stdout) == ["among_colleagues", ""]
+        groups = {path.name: path.stat().st_gid for path in Path(project).iterdir()}
+    assert groups == {"private": user, "copy": user, "common": user, "their.tmp": group}

@@ -698,15 +698,24 @@ def the_arrival_of_a_job_syncs_also_the_disks_that_its_node_has_not_used(home, a
             assert time.monotonic() < expires
 
 
-def regroup(path):
-    """It takes a file of the user's that has another group, which only root can make."""
+def among_colleagues(project):
+    """It takes a directory with files of several owners and groups, which only root can make."""
 
     def work(home, a, b):
-        (home / "own").touch()
-        os.chown(a(home / "own"), -1, os.getgid())
-        assert error_of(os.chown, a(path), -1, os.getgid()) == errno.EPERM
+        owners = "stat -c '%n %u %g %a' . *; find . -uid $(id -u) | sort"
+        assert sh(owners, a(project)) == sh(owners, project)
+        sh("cp -p private copy; chgrp $(id -g) common; echo more >>theirs; echo more >>of-root", a(project))
+        with open(a(f"{project}/theirs"), "r+b", buffering=0) as file:
+            assert os.fstat(file.fileno()).st_uid != os.getuid()
+            file.truncate(2)
+            os.utime(file.fileno())
+        sh("seq 9999 >theirs", project)
+        a.barrier()
+        with open(a(f"{project}/theirs"), "rb") as file:
+            assert mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)[-5:] == b"9999\n"
+        sh("mv theirs moved; rm moved of-root; find . -name '*.tmp' -uid $(id -u) -delete", a(project))
 
-    main([], {"regroup": work})
+    main([], {"among_colleagues": work})
 
 
 def can_abort(place):

@@ -106,6 +106,9 @@ async def each_user_has_their_own_rights():
         assert await bob.say("umask 027; echo new > /srv/bob/made") == ""
         made = os.stat("/srv/bob/made")
         assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (BOB, BOB, 0o640)
+        put("/srv/ana/score", "private", ANA, gid=MUSIC, mode=0o640)
+        shown = await ana.say("cd /srv/ana; cp -p score copy; stat -c %u:%g copy /srv/bob")
+        assert (shown.split(), os.stat("/srv/ana/copy").st_gid) == ([f"{ANA}:{MUSIC}", "65534:65534"], MUSIC)
         assert sorted(served_users(ash.places)) == [ANA, BOB]
         view = view_of(birch, ana.job).pid()
         (mounter,) = map(int, procfs.read(view, f"task/{view}/children").split())

@@ -363,7 +363,7 @@ def _volume(directory: Handle, name: bytes, found: Statx) -> int:
 
 
 def _is_foreign(directory: Handle, found: Statx) -> bool:
-    """A node's kernel takes all files for the user's, and so cannot apply fs.protected_symlinks and its like."""
+    """A node's kernel takes such a file for the user's, and so cannot apply fs.protected_symlinks and its like."""
     if found.uid == os.geteuid() or stat.S_ISDIR(found.mode):
         return False
     around = os.fstat(directory.fd)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-import os
 import stat
 import struct
 import time
@@ -20,6 +19,7 @@ from omcore.files.service.view.kernel import KernelRequest, Mount, Notifier
 from omcore.files.service.view.loop import Future, Loop
 from omcore.files.service.view.names_ahead import NamesAhead
 from omcore.files.service.view.order import LONG_TERM_S, SHORT_TERM_S, Order, Stale, may_last
+from omcore.files.service.view.shown_owners import ShownOwners
 from omcore.files.service.view.twin import Twin
 from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
 from omcore.forwarding import fuse
@@ -163,15 +163,13 @@ class Nodes:
     meet: Callable[[tuple[KnownFile, bytes], Facts, bool], None]
     changed: Callable[[KnownFile], None]
 
-    def __init__(self, loop: Loop, cache: Cache) -> None:
-        self._cache = cache
+    def __init__(self, loop: Loop, cache: Cache, owners: ShownOwners) -> None:
+        self._cache, self.owners = cache, owners
         self.by_key: dict[Key, KnownFile] = {}
         self.by_number: dict[int, KnownFile] = {}
         self.page_notices, self.name_notices = Notifier(loop), Notifier(loop)
         self.page_order, self.name_order = Order(loop, self.page_notices), Order(loop, self.name_notices)
         self.written: set[KnownFile] = set()  # home cannot tell their changes from another's at the same instant
-        self.home_ids = os.getuid(), os.getgid()
-        self._own_ids = self.home_ids
         self._numbers = itertools.count(fuse.ROOT + 1)
 
     def of(self, call: KernelRequest, number: int | None = None) -> KnownFile:
@@ -393,6 +391,8 @@ class Nodes:
         call.undo.append(partial(self.forget, call.mount, node, 1))
         if not lent or (node.is_channel and not node.ours):
             term_s = 0.0
+        elif not (held or node.is_directory) and self.is_disguised(node):
+            term_s = 0.0  # stat() does not bring the kernel's size and mode up to date, so each lookup must
         elif held or self.of(call).facts.old:
             term_s, node.long_term = fuse.FOR_EVER if held else LONG_TERM_S, time.monotonic()
         else:
@@ -409,13 +409,17 @@ class Nodes:
         listing.missing[mount, name] = time.monotonic()
         return _entry(0, LONG_TERM_S) + bytes(_ATTRIBUTES.size)
 
-    def attributes(self, mount: Mount, node: KnownFile, least_size: int = 0) -> bytes:
-        """Return a file's facts in the kernel's form."""
+    def is_disguised(self, node: KnownFile) -> bool:
+        """Return whether the kernel is told another owner or group than the job is."""
+        ways = node.names or filter(None, [node.last])
+        return self.owners.is_disguised(node.facts, (directory.facts for directory, _ in ways))
+
+    def attributes(self, mount: Mount, node: KnownFile, least_size: int = 0, for_job: bool = False) -> bytes:
+        """Return a file's facts in the kernel's form.  The kernel must not keep those `for_job`."""
         facts, size = node.facts, max(node.facts.size, least_size)
         (atime, atime_ns), (mtime, mtime_ns) = divmod(facts.atime, 10**9), divmod(facts.mtime, 10**9)
         ctime, ctime_ns = divmod(facts.ctime, 10**9)
-        # A user's namespace knows one owner, and the kernel would refuse to change the files of any other.
-        owner = self._own_ids if self._own_ids[0] else (facts.uid, facts.gid)
+        owner = self.owners.for_job(facts) if for_job or not self.is_disguised(node) else self.owners.disguise
         return _ATTRIBUTES.pack(
             inode(mount, node.volume, facts.key[1]), size, facts.blocks, atime, mtime, ctime, atime_ns, mtime_ns,
             ctime_ns, facts.mode, facts.links, *owner, 0, 1 << 16, 0,

@@ -30,6 +30,7 @@ from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.mount_points import MountPoints
 from omcore.files.service.view.name_requests import NameRequests
 from omcore.files.service.view.recovery import Recovery
+from omcore.files.service.view.shown_owners import ShownOwners
 from omcore.files.service.view.tripwires import Tripwires
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls
@@ -62,7 +63,7 @@ class View:
         self._cache = cache = Cache(task.cache, task.cache_bytes)
         guests = Guests(loop)
         link = Link(loop, task.door, guests.has_pods)
-        nodes = Nodes(loop, cache)
+        nodes = Nodes(loop, cache, ShownOwners(task.owner.groups if task.owner else ()))
         self._link, self._nodes, self._guests = link, nodes, guests
         self._mounts: list[Mount] = []
         self._points = points = MountPoints(loop, link, nodes, guests, self._mounts)

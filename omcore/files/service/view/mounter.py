@@ -31,6 +31,7 @@ from omcore.host.linux import file_calls, procfs, syscalls
 from omcore.shim import view_calls
 from omcore.shim.view_calls import MOUNT_NAME
 from omcore.types import Account
+from omcore.users.namespace import enter_user_namespace, map_to_themselves
 
 MOUNT, COPY, SYNC, SHRINK, TOUCH, MOUNT_TRIPWIRES, COPY_TRIPWIRES = range(7)
 _STAGE, _OF_TRIPWIRES = "/tmp", "/dev/shm"
@@ -121,19 +122,44 @@ def _enter_as(owner: Account) -> None:
     become_but_for_files(owner.uid, owner.gid, list(owner.groups))
     try:
         syscalls.set_undumpable()
-        _enter()
+        _enter_with_groups(owner)
+        _leave_mounts()
         _devices.extend(fuse.open_device() for _ in range(_STOCK))
     finally:
         become(owner.uid, owner.gid, None)
         syscalls.set_undumpable()
 
 
-def _enter() -> None:
-    if uid := os.getuid():
-        gid = os.getgid()
+def _enter_with_groups(owner: Account) -> None:
+    """Make a user namespace that knows the owner's groups, as their pods do.  Only a process outside can map those."""
+    awaited, entered = os.pipe()
+    if (mapper := os.fork()) == 0:
+        status = 1
+        try:
+            os.close(entered)
+            os.read(awaited, 1)
+            syscalls.hold_identity_capabilities()
+            map_to_themselves(os.getppid(), owner.uid, [owner.gid, *owner.groups])
+            status = 0
+        finally:
+            os._exit(status)
+    os.close(awaited)
+    try:
         syscalls.unshare(syscalls.CLONE_NEWUSER)
-        for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
-            write_setting("/proc/self", name, text)
+    finally:
+        os.close(entered)
+        has_failed = os.waitpid(mapper, 0)[1]
+    if has_failed:
+        raise PermissionError(errno.EPERM, "its groups cannot be mapped")
+
+
+def _enter() -> None:
+    if os.getuid():
+        enter_user_namespace(os.getuid(), os.getgid())
+    _leave_mounts()
+
+
+def _leave_mounts() -> None:
     syscalls.unshare(syscalls.CLONE_NEWNS)
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
 

@@ -192,7 +192,16 @@ class NameRequests:
                 node.facts = msgspec.structs.replace(node.facts, links=0)
             elif not self.points.holds(node):
                 raise
+        if self._nodes.is_disguised(node):
+            return self._disguised_attributes(call, node)
         return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
+
+    def _disguised_attributes(self, call: KernelRequest, node: KnownFile) -> bytes:
+        """See `shown_owners.py`.  A request about an open file is the kernel's own, and fstat() makes none such."""
+        for_job = not call.body[0] & _OF_OPEN_FILE and self._guests.of(call.thread) is not None
+        if for_job:
+            call.mount.drop_attributes(node.number)
+        return bytes(16) + self._nodes.attributes(call.mount, node, for_job=for_job)
 
     async def setattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
@@ -201,10 +210,7 @@ class NameRequests:
             await self._link.await_writes(self._guests.acting(call.thread))
         if node.frozen is not None:
             raise failure(errno.ESTALE)
-        if os.getuid():  # the job can only name the group that it sees on every file, as `cp -p` and `sed -i` do
-            if valid & _GID and node.facts.gid != self._nodes.home_ids[1]:
-                raise failure(errno.EPERM)  # it may mean to keep the file's true group, or to change it
-            uid, gid = self._nodes.home_ids[0], -1
+        owner = self._nodes.owners.for_home(uid if valid & _UID else -1, gid if valid & _GID else -1)
         if valid & _MODE:
             self._nodes.endangered(node)  # afterwards home may refuse to open it
         atime_ns = file_calls.NOW if valid & _ATIME_NOW else atime_ns if valid & _ATIME else file_calls.OMIT
@@ -214,7 +220,7 @@ class NameRequests:
             node.place(),
             handle=handle if valid & _HANDLE and valid & _SIZE else None,
             mode=stat.S_IMODE(mode) if valid & _MODE else None,
-            owner=(uid if valid & _UID else -1, gid if valid & _GID else -1) if valid & (_UID | _GID) else None,
+            owner=owner if valid & (_UID | _GID) else None,
             size=size if valid & _SIZE else None,
             times=(atime, atime_ns, mtime, mtime_ns) if stamps else None,
         )

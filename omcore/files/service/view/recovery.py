@@ -69,7 +69,7 @@ class Recovery:
     async def _recover(self, session: bytes) -> None:
         welcome = await self._link.ask(0, wire.Hello(self._session), urgent=True)
         uid, gid, done = welcome.numbers
-        first, self._nodes.home_ids = not self._boot, (uid, gid)
+        first, self._nodes.owners.at_home = not self._boot, (uid, gid)
         incarnations = {self._incarnation, welcome.incarnation} - {b""}
         self._judge(rebooted=welcome.data != self._boot or len(incarnations) > 1, done=done)
         if welcome.erased:
