@@ -70,6 +70,7 @@ from omcore.types import (
 from omcore.types.batches import LONGEST_SCRIPT
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import ALWAYS
+from omcore.types.redirections import Redirections
 from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
@@ -238,6 +239,7 @@ class JobStarter:
         spec = self._for_runner(spec, granted)
         token = secrets.token_bytes(16)
         batch_job = self._jobs.queued.get(entry) if spec.script else None  # it has the command as it was typed
+        redirected = spec.redirections or Redirections()
         meta = Meta(
             id=job,
             name=spec.name,
@@ -263,8 +265,9 @@ class JobStarter:
             trapped=bool(spec.remains_since_ns),
             limits=spec.limits if account else (),
             clock=RunTime(spec.time, since=time.time()) if spec.time else None,
-            output=spec.output.out[:LONGEST_PATH] if spec.output else "",
-            errors=spec.output.err[:LONGEST_PATH] if spec.output else "",
+            output=spec.output.out[:LONGEST_PATH] if spec.output else redirected.given_output(1),
+            errors=spec.output.err[:LONGEST_PATH] if spec.output else redirected.given_output(2),
+            appended=redirected.appended,
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         meta = self._jobs.components.leases.with_lease(meta, runner)

@@ -129,7 +129,8 @@ class Meta(msgspec.Struct, frozen=True):
     trapped: bool = False  # its calls on files are, although it may have no checkpoints
     replaced_in: JobId = JobId("")  # of a part whose node is said to be off: the list that runs its task again
     untold: tuple[Lease, ...] = ()  # revoked leases of which their runners have not heard yet
-    errors: str = ""  # the file for its errors, if that is not `output`
+    errors: str = ""  # the file for its errors; with --output, "" if that is `output`
+    appended: tuple[str, ...] = ()  # the directories of its outputs, if its caller has opened them with `>>`
     needs_home: str = ""  # what it has returned home to do, as `HomeNeed.words`; nothing moves it unasked since
 
     def end_record(self, end: End, runner: str) -> EndRecord:

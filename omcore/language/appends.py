@@ -1,4 +1,4 @@
-"""Finds the files that a command line names or appends to, and one to which two lines of a list append.  Pure.
+"""Finds the files that a command line appends to, and one to which two lines of a list append.  Pure.
 
 A name that cannot be expanded here stays as it is written, so equal words count as the same file.
 """
@@ -24,7 +24,6 @@ _VARIABLE = r"\$(?:\{(\w+)\}|([A-Za-z_]\w*|[\d$]))"
 _PIECE = re.compile(r"""'([^']*+)'|"((?>[^"\\]|\\.)*+)"|\\(.)|([^'"\\]++)""", re.DOTALL)
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _OF_THE_SYNTAX = ("{", "!", "do", "then", "else", "time", "export")
-_SUBSTITUTION = re.compile(r"\$\(((?>[^()]++|\([^()]*+\))*+)\)|`([^`]*+)`")
 _DEEPEST = 3
 
 
@@ -45,7 +44,7 @@ class CommonAppends:
             if not _may_append(line) or is_within(self.found, IN_MEMORY) or (self.found and "shm" not in line):
                 continue
             own = {TASK: str(self._number), "$": f"${self._number}", "PWD": self._directory}
-            for path in set(_files(line, ChainMap(own, self._variables), _DEEPEST, only_appended=True)):
+            for path in set(_files(line, ChainMap(own, self._variables), _DEEPEST)):
                 if hash(path) in self._seen and (not self.found or is_within(path, IN_MEMORY)):
                     self.found = path
                 self._seen.add(hash(path))
@@ -54,12 +53,7 @@ class CommonAppends:
 def appended_by(line: str, directory: str, environment: Iterable[str] = ()) -> Iterator[str]:
     """Yield the files to which a line of a shell appends."""
     if _may_append(line):
-        yield from _files(line, _variables(directory, environment), _DEEPEST, only_appended=True)
-
-
-def named_by(line: str, directory: str, environment: Iterable[str] = ()) -> Iterator[str]:
-    """Yield as paths all that a line of a shell redirects or gives to a program, except to print it."""
-    return _files(line, _variables(directory, environment), _DEEPEST, only_appended=False)
+        yield from _files(line, _variables(directory, environment), _DEEPEST)
 
 
 def _variables(directory: str, environment: Iterable[str]) -> ChainMap[str, str]:
@@ -70,14 +64,12 @@ def _may_append(text: str) -> bool:
     return ">>" in text or "tee " in text
 
 
-def _files(line: str, variables: ChainMap[str, str], depth: int, only_appended: bool) -> Iterator[str]:
+def _files(line: str, variables: ChainMap[str, str], depth: int) -> Iterator[str]:
     words: list[str] = []
     operator, outer = "", []
     for token in _TOKEN.finditer(f"{line}\n"):
-        for inner in _SUBSTITUTION.finditer(token["word"] or "") if depth and not only_appended else ():
-            yield from _files(inner[1] or inner[2] or "", variables.new_child(), depth - 1, only_appended)
         if token["word"] and operator:
-            if operator.startswith(">>") or not only_appended:
+            if operator.startswith(">>"):
                 yield from _file(_expanded(token["word"], variables), variables)
             operator = ""
         elif token["word"]:
@@ -86,7 +78,7 @@ def _files(line: str, variables: ChainMap[str, str], depth: int, only_appended: 
         elif (found := token["operator"]) and found[0] in "<>":
             operator = found
         elif found:
-            yield from _of_command(words, variables, depth, only_appended)
+            yield from _of_command(words, variables, depth)
             words, operator = [], ""
             if found == "(":
                 outer.append(variables)
@@ -95,10 +87,8 @@ def _files(line: str, variables: ChainMap[str, str], depth: int, only_appended: 
                 variables = outer.pop()
 
 
-def _of_command(words: list[str], variables: ChainMap[str, str], depth: int, only_appended: bool) -> Iterator[str]:
+def _of_command(words: list[str], variables: ChainMap[str, str], depth: int) -> Iterator[str]:
     """Follow what a simple command does to its shell, and yield its files, also those of `sh -c`."""
-    if words and words[0] not in ("echo", "printf", "for") and not only_appended:
-        yield from (path for word in words[1:] for path in _file(word.rpartition("=")[2], variables))
     if all(map(_ASSIGNMENT.match, words)):
         variables.update(word.partition("=")[::2] for word in words)
     elif words[0] in ("cd", "pushd") and words[1:]:
@@ -107,9 +97,9 @@ def _of_command(words: list[str], variables: ChainMap[str, str], depth: int, onl
         yield from (path for word in words[1:] if not word.startswith("-") for path in _file(word, variables))
     elif depth:
         for at, word in enumerate(words[1:], 1):
-            if re.fullmatch(r"-[a-z]*c|eval", words[at - 1]) and (_may_append(word) or not only_appended):
+            if re.fullmatch(r"-[a-z]*c|eval", words[at - 1]) and _may_append(word):
                 arguments = {str(number): one for number, one in enumerate(words[at + 1 :])}
-                yield from _files(word, variables.new_child(arguments), depth - 1, only_appended)
+                yield from _files(word, variables.new_child(arguments), depth - 1)
 
 
 def _file(name: str, variables: Mapping[str, str]) -> Iterator[str]:

@@ -35,6 +35,11 @@ class HomeNeed(msgspec.Struct, frozen=True):
         return self.kind in ("abstract", "tcp", "udp")
 
     @property
+    def may_stay(self) -> bool:
+        """Whether the call is made on the node if the job cannot return."""
+        return self.kind in ("mapping", "memory lock")
+
+    @property
     def words(self) -> str:
         """The need as words that follow "to", such as "lock the directory /x"."""
         name = self.subject.decode(errors="replace")

@@ -64,3 +64,14 @@ class Redirections(msgspec.Struct, frozen=True):
     lockable: Annotated[
         tuple[_Small, ...], msgspec.Meta(max_length=64)
     ] = ()  # regular files above 2 that the caller locks
+
+    def given_output(self, number: int) -> str:
+        """Return the path of the file that the job is to have itself as descriptor 1 or 2, or ""."""
+        wanted = 1 if self.joined else number
+        return next((one.path for one in self.named if one.number == wanted), "")
+
+    @property
+    def appended(self) -> tuple[str, ...]:
+        """The directories of the outputs that the job is to append to itself."""
+        paths = (self.given_output(one.number) for one in self.files if one.number and one.appends)
+        return tuple(path.rpartition("/")[0] or "/" for path in paths if path)

@@ -80,7 +80,7 @@ class Gaps:
 def logs(job: str, follow: bool, last: int | None, failed: bool, criu: bool) -> None:
     """Print the saved output of JOB. Its stderr goes to stderr. The exit status is 1 if a part of it is missing.
 
-    If it has an output file, from --output or sbatch, that is read.
+    If it has an output file, from a redirection, --output or sbatch, that is read.
     JOB may be a list, or one of its tasks: sweep.17. With --failed, everything goes to stdout.
     Of a workflow, the failed steps are printed.
     """
@@ -173,7 +173,7 @@ async def _print_file(client: Client, job: JobView, follow: bool, last: int | No
     files, printed = log_files.Files(), False
     starts, last_bytes = await _find_last(lambda size: _polled(client, job.id, False, size), last)
     async for item in _polled(client, job.id, follow, last_bytes, files):
-        target, printed = sys.stdout.buffer if item.stream == "out" else sys.stderr.buffer, True
+        target, printed = sys.stdout.buffer if item.stream != "err" else sys.stderr.buffer, True
         target.write(item.data[max(0, starts.get(item.stream, 0) - item.offset) :])
         target.flush()
     files.check()

@@ -554,7 +554,9 @@ class Attachment:
     def _say(self, text: str, routine: bool = False) -> None:
         ending = "\r\n" if self._raw is not None else "\n"
         line = f"omview: {text}{ending}".encode(errors="replace")
-        if self._redirected.given.has_errors:
-            say_on_terminal(line)
-        else:
+        if not self._redirected.given.has_errors:
             self._deliveries.say(line, routine)
+            return
+        say_on_terminal(line)
+        if not routine:
+            self._redirected.given.say_later(line)

@@ -61,6 +61,12 @@ def test_separate_jobs_on_two_nodes_append_through_home(typed):
     assert sorted(map(int, typed(f"{both}; cat rows").stdout.split())) == sorted([*range(1, 21)] * 2)
 
 
+def test_jobs_on_two_nodes_append_their_outputs_through_home(typed):
+    typed("echo 'touch $1.up; until test -e node2.up -a -e node3.up; do ls >/dev/null; sleep 0.1; done; seq 20' >adds")
+    both = "for node in node2 node3; do omview run --on $node -- sh adds $node >>outputs & done; wait"
+    assert sorted(map(int, typed(f"{both}; cat outputs").stdout.split())) == sorted([*range(1, 21)] * 2)
+
+
 def test_a_job_does_not_leave_a_log_that_another_has_open_unasked(typed):
     typed("echo 'exec 3>>common; echo up; exec sleep 600' >writes")
     for name in ("first", "second"):

@@ -275,11 +275,33 @@ def test_its_appends_keep_their_place_across_moves(cluster, place):
     with_gates(cluster, place, "", *moves, around=around)
 
 
-@LONG
-def test_a_log_that_the_job_does_not_open_is_forwarded(cluster, place):
-    job = "sh -c 'echo log >>other; echo a >>/dev/stdout' /dev/stdout"
-    script = f"cd {place}; omview run --name kept -- {job} >>stdout; omview logs kept"
-    assert cluster.on("node1", "bash", "-c", script).stdout == "a\n"
+@pytest.mark.parametrize("redirection", [">out 2>err", ">>out", "2>err"])
+def test_logs_reads_the_files_that_a_job_was_given(cluster, place, redirection):
+    run = f"omview run --name logged -- sh -c 'echo a; echo b >&2' {redirection}"
+    done = cluster.on("node1", "bash", "-c", f"cd {place}; ({run}; true) >/dev/null 2>&1; omview logs logged")
+    assert (done.stdout, done.stderr) == ("a\n", "b\n")
+
+
+@pytest.mark.parametrize("options", ["", "--on node2"])
+def test_a_job_finds_its_output_in_a_file_that_it_does_not_name(cluster, place, options):
+    script = "mkdir -p logs; $run sh -c 'for i in $(seq 20); do echo $i; cat logs/* | wc -l; done' >logs/a; cat logs/a"
+    compare(cluster, place, options, script)
+
+
+def test_jobs_that_append_to_one_file_tear_no_row(cluster, place):
+    rows = "import os, sys; [os.write(1, sys.argv[1].encode() * 99 + b'\\n') for _ in range(20000)]"
+    script = f'rm -f all; for i in 1 2 3; do $run python3 -c "{rows}" $i >>all & done; wait; sort all | uniq -c'
+    compare(cluster, place, "", script)
+
+
+@pytest.mark.criu
+def test_a_saved_job_continues_the_output_that_resume_appends_to(cluster, place):
+    job = "echo start; until [ -e go ]; do sleep 0.05; done; echo end"
+    script = f"""cd {place}; omview run --name goes-on -- sh -c '{job}' >out </dev/null &
+        until grep -qs start out; do sleep 0.05; done
+        omview save goes-on job >&2; wait; touch go; omview resume job </dev/null >>out; cat out"""
+    done = cluster.on("node1", "bash", "-c", script)
+    assert done.stdout == "start\nend\n", done.stderr
 
 
 @LONG

@@ -253,6 +253,12 @@ def test_a_job_that_may_not_return_gets_errors_and_is_told_why(meeting):
     assert "'not node1' forbids it" in errors
 
 
+def test_the_reason_reaches_a_file_that_the_job_has_as_its_errors(meeting):
+    run = "omview run --on node2 --not node1 -- sh -c 'flock in true; echo done' >log 2>&1; cat log"
+    *_, last_of_job, reason = meeting.run("bash", "-c", run).stdout.splitlines()
+    assert (last_of_job, "it could not return home to lock the directory" in reason) == ("done", True)
+
+
 def test_a_job_waits_for_a_drained_home(meeting):
     job = meeting.job()
     meeting.omview("drain", "node1")

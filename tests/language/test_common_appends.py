@@ -2,7 +2,7 @@
 
 import pytest
 
-from omcore.language.appends import CommonAppends, named_by
+from omcore.language.appends import CommonAppends
 from omcore.language.templates import Template
 
 
@@ -50,19 +50,3 @@ def test_a_name_that_cannot_be_expanded_counts_as_one_file():
 
 def test_a_file_in_memory_goes_before_others():
     assert found("a >>out", "a >>out", "a >>/dev/shm/x", "a >>/dev/shm/x", "a >>out") == "/dev/shm/x"
-
-
-@pytest.mark.parametrize(
-    ("line", "is_named"),
-    [
-        ("gzip -f out", True),
-        ("wc -l <$OUT", True),
-        ("cd one; tar cf a.tar ../out", True),
-        ('echo "$(grep -c x out) errors"', True),
-        ("sh -c 'solve --log=out'", True),
-        ("echo out of memory # or time ran out", False),
-        ("out; cat one/out out.1", False),
-    ],
-)
-def test_a_line_names_what_it_gives_to_programs(line, is_named):
-    assert ("/data/out" in named_by(line, "/data", ("OUT=/data/out",))) == is_named

@@ -35,7 +35,7 @@ class Work(msgspec.Struct, frozen=True):
     home_system: bool | None = None  # None: as the machines suggest
     before: PlaceTable | None = None  # on the node that it leaves
     kept: tuple[str, ...] = ()  # the temporary directories that it shares with home; its files in the others go along
-    appended: tuple[str, ...] = ()  # the directories of the files to which its command line appends
+    appended: tuple[str, ...] = ()  # the directories of the files to which its command line or its output appends
     data: tuple[str, ...] = ()  # the directories below /var and /opt to which its owner can write
 
 

@@ -58,7 +58,7 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None, use: Use
         adopted_pid=0 if meta.part_of else meta.deputy,
         cancelled=outcome is not None and outcome.kind == "cancelled",
         timed_out=meta.timed_out,
-        output=clean(os.path.join(meta.cwd, meta.output), 300) if meta.output else "",
+        output=clean(os.path.join(meta.cwd, file), 300) if (file := meta.output or meta.errors) else "",
         started_at=meta.started,
         cpu_s=use.cpu_s,
         peak_bytes=use.peak_bytes,

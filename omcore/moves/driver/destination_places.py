@@ -33,6 +33,7 @@ class Mover(NamedTuple):
     table: PlaceTable | None = None  # of its pod there
     command: tuple[str, ...] = ()  # if its appends are to go through home
     kept: tuple[str, ...] = ()  # as in `Work`
+    appended: tuple[str, ...] = ()  # as in `Meta`
 
 
 async def ask_with_places(
@@ -105,6 +106,6 @@ def work_of(mover: Mover) -> Work:
         home_system=home_system,
         before=before,
         kept=mover.kept,
-        appended=in_use.appended_directories(mover.command, mover.began_in),
+        appended=(*mover.appended, *in_use.appended_directories(mover.command, mover.began_in)),
         data=in_use.data_directories(mover.owner.uid),
     )

@@ -219,6 +219,7 @@ class NodeChecks:
             owner,
             account,
             began_in=meta.cwd,
+            appended=meta.appended,
             away=away,
             table=examined.table,
             command=meta.command if is_whole and not meta.batch else (),

@@ -71,7 +71,7 @@ class Returns:
                 self._context.post(runner, StaysAway(home.id, HomeAnswer(serial)))
             elif obstacle := await self._obstacle(home, need, wait):
                 self._context.post(runner, StaysAway(home.id, HomeAnswer(serial, obstacle)))
-                self._explain(home, "error", f"it could not return home to {need.words}. {obstacle}")
+                self._explain_obstacle(home, need, obstacle)
         finally:
             wait.is_served, wait.heard = False, self._context.now()
 
@@ -120,6 +120,12 @@ class Returns:
             self._context.changed()
             if text:
                 self._notify(home, text)
+
+    def _explain_obstacle(self, home: HomeJob, need: HomeNeed, obstacle: str) -> None:
+        text = f"it could not return home to {need.words}. {obstacle}"
+        if home.meta.errors and home.note != text and not need.may_stay:  # its pod cannot write to that file
+            self._notify(home, text)
+        self._explain(home, "error", text)
 
     def _explain(self, home: HomeJob, kind: str, text: str) -> None:
         """Keep a sentence for `omview jobs` and `omview why`."""

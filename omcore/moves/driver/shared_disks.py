@@ -70,6 +70,8 @@ class SharedDisks:
         work = await self._jobs.permissions.as_user(account).do(survey.work_of, command)
         if spec.batch:  # a list is judged by all its lines: `scheduling/queue/lists/common_file.py`
             work = replace(work, appended=())
+        if spec.redirections:
+            work = replace(work, appended=(*work.appended, *spec.redirections.appended))
         return replace(work, gpus=bool(spec.queue and spec.queue.gpus), kept=() if spec.own_tmp else TEMPORARY)
 
     async def place(

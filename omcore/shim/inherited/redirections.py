@@ -1,8 +1,8 @@
 """What the caller of `omview run` has redirected the job's standard streams to.
 
-The job has an input file itself if its node can open that (`named_files.py`), and so an output that it opens by name.
-All else is forwarded: the job has a pipe, and only `omview run` touches the caller's file.  `trapped/seeks.py` answers
-the calls that a pipe would refuse.
+The job has an input file itself if its node can open that (`named_files.py`), and so an output in which it needs
+no common position.  All else is forwarded: the job has a pipe, and only `omview run` touches the caller's file.
+`trapped/seeks.py` answers the calls that a pipe would refuse.
 """
 
 from __future__ import annotations
