@@ -50,6 +50,7 @@ def test_a_job_sees_owners_and_groups_as_at_home_and_can_change_what_it_may():
             path.chmod(mode)
         script = f"from tests.support.scenes.file_traps import among_colleagues; among_colleagues({project!r})"
         done = as_nobody([sys.executable, "-c", script], ROOT, 120, fuse=True)
+        assert done.stdout, done.stderr
         assert json.loads(done.stdout) == ["among_colleagues", ""]
         groups = {path.name: path.stat().st_gid for path in Path(project).iterdir()}
     assert groups == {"private": user, "copy": user, "common": user, "their.tmp": group}

@@ -244,6 +244,16 @@ def a_directory_that_is_removed_on_sshfs_while_it_is_open_is_empty(home, a, b):
 
 
 @scene
+def a_script_runs_as_soon_as_home_has_made_it_executable(home, a, b):
+    (home / "script").write_text("#!/bin/sh\necho ran")
+    age()
+    a.barrier(), a(home / "script").stat()
+    (home / "script").chmod(0o755)
+    a.barrier()
+    assert sh(str(a(home / "script")), "/") == "ran\n"
+
+
+@scene
 def close_reports_what_sshfs_reports_only_then(home, a, b):
     (disk := home / "disk").mkdir()
     fill_disk(disk)

@@ -713,6 +713,9 @@ def among_colleagues(project):
         a.barrier()
         with open(a(f"{project}/theirs"), "rb") as file:
             assert mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)[-5:] == b"9999\n"
+        sh("printf '#!/bin/sh\\necho ran' >own.tmp; chmod +x own.tmp", project)
+        a.barrier()
+        assert sh("./own.tmp", a(project)) == "ran\n"
         sh("mv theirs moved; rm moved of-root; find . -name '*.tmp' -uid $(id -u) -delete", a(project))
 
     main([], {"among_colleagues": work})

@@ -35,6 +35,12 @@ async def is_opening(loop: Loop, thread: int) -> bool:
     return number in _OPENS and (number == NATIVE["openat2"] or not arguments[_OPENS[number]] & os.O_PATH)
 
 
+async def is_executing(loop: Loop, thread: int) -> bool:
+    """Return whether a thread is about to start a program."""
+    number, _ = await _call_of(loop, thread) or (-1, [])
+    return number in (NATIVE["execve"], NATIVE["execveat"])
+
+
 async def is_connecting_untrapped(loop: Loop, thread: int) -> bool:
     """Return whether a thread looks a name up for a connect() that its pod's filter lets pass."""
     number, arguments = await _call_of(loop, thread) or (-1, [])

@@ -25,6 +25,7 @@ from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
 from omcore.forwarding import fuse
 
 _MOST_MISSING = 256
+_MAY_RUN = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 _BASIC_FIELDS, _BIRTH_FIELD = 0x7FF, 0x800
 _STATX = struct.Struct("<16x2I8x3IH2x3Q8x" + "qI4x" * 4 + "128x")
 _ATTRIBUTES, _ENTRY = struct.Struct("<3Q3q10I"), struct.Struct("<3Q8xI4x")
@@ -62,8 +63,8 @@ class KnownFile:
 
     __slots__ = (
         "content", "contested", "facts", "frozen", "gone", "grown", "handles", "known", "last", "listing",
-        "long_term", "mounted", "names", "number", "outdated", "ours", "paged", "reach", "removed", "running", "sure",
-        "suspect", "twin", "writes",
+        "long_term", "may_run_now", "mounted", "names", "number", "outdated", "ours", "paged", "reach", "removed",
+        "running", "sure", "suspect", "twin", "writes",
     )  # fmt: skip
 
     def __init__(self, number: int, facts: Facts) -> None:
@@ -80,7 +81,8 @@ class KnownFile:
         self.reach = 0  # where the furthest of those writes ends; NO_END if only home can tell
         self.gone = self.outdated = 0  # the notices about its last lost name, and about its pages
         self.long_term = -float("inf")  # when the kernel was last given a name of it for long
-        self.grown = 0  # the size that another machine has given it while it was open, until the kernel has that
+        self.grown = 0  # the size that another machine has given it, if the kernel may miss that: see `growth.py`
+        self.may_run_now = False  # another machine has made it executable, and the kernel may have missed that
         self.paged = False  # the kernel may have pages
         self.removed = False  # a directory that home has removed
         self.suspect = False  # it has changed, and its stamp may not show that
@@ -184,13 +186,22 @@ class Nodes:
         if node is not None and not own and node.facts.stamp != facts.stamp:
             self.outdate(node, wire.ATTRIBUTES if node.facts.stamp[:2] == facts.stamp[:2] else wire.CONTENT)
             node.suspect = False
-            if node.handles and node.frozen is None and facts.size > node.facts.size:
-                node.grown = facts.size
+            self._note_what_kernel_may_miss(node, facts)
         if node is None or self.by_key.get(facts.key) is not node:
             node = KnownFile(next(self._numbers), facts)
             self.by_key[facts.key] = self.by_number[node.number] = node
         node.facts, node.sure = facts, facts.lent and not node.writes
         return node
+
+    def _note_what_kernel_may_miss(self, node: KnownFile, facts: Facts) -> None:
+        """It keeps no answer that a notice has overtaken, and so none to a stat() of a disguised file."""
+        if node.frozen is not None or not stat.S_ISREG(facts.mode):
+            return
+        is_disguised = bool(node.known) and self.is_disguised(node)
+        if (node.handles or is_disguised) and (node.grown or facts.size > node.facts.size):
+            node.grown = facts.size
+        if node.known and facts.mode & _MAY_RUN and not node.facts.mode & _MAY_RUN:
+            node.may_run_now = True
 
     def recalled(self, recall: wire.Recall) -> None:
         """Forget what home has recalled."""
@@ -391,8 +402,6 @@ class Nodes:
         call.undo.append(partial(self.forget, call.mount, node, 1))
         if not lent or (node.is_channel and not node.ours):
             term_s = 0.0
-        elif not (held or node.is_directory) and self.is_disguised(node):
-            term_s = 0.0  # stat() does not bring the kernel's size and mode up to date, so each lookup must
         elif held or self.of(call).facts.old:
             term_s, node.long_term = fuse.FOR_EVER if held else LONG_TERM_S, time.monotonic()
         else:

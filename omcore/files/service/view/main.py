@@ -405,7 +405,7 @@ def _handlers(names: NameRequests, files: Files, directories: DirectoryLocks, gr
         fuse.READDIR: directories.readdir, fuse.RELEASEDIR: directories.releasedir,
         fuse.FSYNCDIR: names.fsyncdir, fuse.GETXATTR: names.getxattr,
         fuse.LISTXATTR: names.getxattr, fuse.SETXATTR: names.setxattr, fuse.REMOVEXATTR: names.setxattr,
-        fuse.OPEN: files.open, fuse.CREATE: files.create, fuse.TMPFILE: files.create, fuse.READ: files.read,
+        fuse.OPEN: growth.open, fuse.CREATE: files.create, fuse.TMPFILE: files.create, fuse.READ: files.read,
         fuse.WRITE: files.write, fuse.FLUSH: files.flush, fuse.FSYNC: files.fsync, fuse.RELEASE: files.release,
         fuse.FALLOCATE: files.fallocate, fuse.LSEEK: files.lseek, fuse.GETLK: files.lock, fuse.SETLK: files.lock,
         fuse.SETLKW: files.lock, fuse.COPY_FILE_RANGE: files.copy, fuse.STATX: growth.statx,

@@ -12,7 +12,7 @@ from functools import partial
 import msgspec
 
 from omcore.files.service import wire
-from omcore.files.service.view.callers import is_connecting_untrapped, is_opening
+from omcore.files.service.view.callers import is_connecting_untrapped, is_executing, is_opening
 from omcore.files.service.view.directories_in_use import DirectoriesInUse
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import KernelRequest
@@ -192,9 +192,18 @@ class NameRequests:
                 node.facts = msgspec.structs.replace(node.facts, links=0)
             elif not self.points.holds(node):
                 raise
+        if node.may_run_now and await is_executing(self._loop, call.thread):
+            return self._attributes_for_exec(call, node)
         if self._nodes.is_disguised(node):
             return self._disguised_attributes(call, node)
         return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
+
+    def _attributes_for_exec(self, call: KernelRequest, node: KnownFile) -> bytes:
+        """The kernel judges by the mode that it has kept, and the notice of the change may have overtaken this."""
+        if not (call.body[0] & _OF_OPEN_FILE or self.errors.is_second_try(call)):
+            raise failure(errno.ESTALE)
+        node.may_run_now = False
+        return bytes(16) + self._nodes.attributes(call.mount, node)
 
     def _disguised_attributes(self, call: KernelRequest, node: KnownFile) -> bytes:
         """See `shown_owners.py`.  A request about an open file is the kernel's own, and fstat() makes none such."""
