@@ -36,3 +36,4 @@ class SavedView(msgspec.Struct, frozen=True):
     note: str = ""  # a warning of a save or a dry run, or what resuming did to its files
     code: str = ""  # the `OmError.code` that goes with `why_not`
     input: InputMark | None = None  # where its standard input continues; None: it has ended, or is a terminal
+    outputs: tuple[str, ...] = ()  # the files of its output and errors, if it has them open itself

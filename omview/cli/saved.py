@@ -26,6 +26,7 @@ from omview.cli.losses import asking, yes_option
 from omview.cli.move_arguments import checks_for, is_process
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import fill_standard_fds
+from omview.terminal.given_outputs import leave_to_saved_job
 from omview.terminal.rest import Rest, run_to_first_end
 from omview.terminal.resumed import (
     attach_request,
@@ -209,24 +210,32 @@ async def _job_meant(client: SocketClient, word: str, path: str) -> JobView | No
 
 
 async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool, rest: Rest) -> int:
-    mark = None
-    if not (request.dry or new_input):
-        saved = await client.inspect_saved(request.path)
+    if request.dry:
+        _describe(await client.resume_file(request))
+        return 0
+    saved, mark = await client.inspect_saved(request.path), None
+    if not new_input:
         mark, hint = input_of(saved), same_input_hint(f"omview resume {shlex.quote(request.path)}")
         if not request.detach:
             await skip_input(saved.name, mark, hint, _warn)
         elif mark.offset:
             raise input_missing(saved.name, mark, hint)
     # A detached job gets nothing of our input.  So its own ends only if the user says that the rest is empty.
-    saved = await client.resume_file(replace(request, keep_input=not new_input or is_pipe() or bool(left_in_file())))
-    if request.dry:
-        _describe(saved)
-        return 0
+    request = replace(request, keep_input=not new_input or is_pipe() or bool(left_in_file()))
+    given = leave_to_saved_job(() if request.detach else saved.outputs)
+    try:
+        saved = await client.resume_file(request)
+    except OmError:
+        given.take_errors_back()
+        raise
+    if given.has_errors and saved.note:
+        given.say_later(f"omview: {clean(saved.note, 2000)}\n".encode())
     _warn(saved.note)
     if request.detach:
         click.echo(saved.job)
         return 0
     attachment = Attachment(connect, own=True, escape=False, rest=rest)
+    attachment.keep_out_of(given)
     return await attachment.attach(client, attach_request(saved), mark, new_input)
 
 

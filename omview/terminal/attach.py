@@ -24,6 +24,7 @@ from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries, say_on_terminal
+from omview.terminal.given_outputs import GivenOutputs
 from omview.terminal.input_feed import InputFeed, read_piece
 from omview.terminal.redirections import Redirected
 from omview.terminal.rest import Rest, release
@@ -137,6 +138,10 @@ class Attachment:
         if spec.redirections:
             self._redirected.begin(spec.redirections)
         return await self._live(client, requests.Run(spec, first_end=self._rest is not None))
+
+    def keep_out_of(self, outputs: GivenOutputs) -> None:
+        """Take note of the caller's outputs that a resumed job has itself."""
+        self._redirected.given = outputs
 
     async def attach(
         self, client: SocketClient, request: requests.Attach, skipped: InputMark | None = None, new_input: bool = False

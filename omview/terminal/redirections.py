@@ -104,7 +104,7 @@ class Redirected:
         self._input: SharedFile | SharedPipe | None = None
         self._is_own = self._job_asks = False
         self._positions = Positions(())
-        self.given = GivenOutputs(Redirections())
+        self.given = GivenOutputs()
         self._lockable: set[int] = set()
         self._last_lock = (-1, 0)  # a call's number and errno, in case it is asked again
         self._is_undecided = False  # whether the job has its input file itself
@@ -117,7 +117,7 @@ class Redirected:
         self._is_own, files = True, {file.number: file for file in wanted.files}
         self.outputs = {name: files[fd] for fd, name in _STREAMS.items() if fd in files}
         self._positions, self._lockable = Positions(wanted.named), {*files, *wanted.lockable}
-        self.given = GivenOutputs(wanted)
+        self.given = GivenOutputs((one.number for one in wanted.named), wanted.joined)
         if file := files.get(0):
             self._input, self._size = SharedFile(file.position), max(0, file.size - file.position)
             self._is_undecided = any(one.number == 0 for one in wanted.named)

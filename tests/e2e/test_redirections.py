@@ -295,13 +295,18 @@ def test_jobs_that_append_to_one_file_tear_no_row(cluster, place):
 
 
 @pytest.mark.criu
-def test_a_saved_job_continues_the_output_that_resume_appends_to(cluster, place):
-    job = "echo start; until [ -e go ]; do sleep 0.05; done; echo end"
-    script = f"""cd {place}; omview run --name goes-on -- sh -c '{job}' >out </dev/null &
-        until grep -qs start out; do sleep 0.05; done
-        omview save goes-on job >&2; wait; touch go; omview resume job </dev/null >>out; cat out"""
+@pytest.mark.parametrize(("first", "later"), [(">out", ">>out"), pytest.param(">>out 2>&1", ">>out 2>&1", marks=LONG)])
+def test_a_saved_job_continues_the_output_that_resume_appends_to(cluster, place, first, later):
+    job = "for step in one two; do echo $step; until [ -e $step ]; do sleep 0.05; done; done; echo end"
+    script = f"""cd {place}; exec </dev/null; omview run --name goes-on -- sh -c '{job}' {first} &
+        for step in one two; do
+            until grep -qs $step out; do sleep 0.05; done
+            omview save goes-on $step.job >&2 || exit
+            wait; touch $step; omview resume $step.job {later} &
+        done
+        wait; grep -v ^omview: out; omview logs goes-on | grep -v ^omview:"""
     done = cluster.on("node1", "bash", "-c", script)
-    assert done.stdout == "start\nend\n", done.stderr
+    assert done.stdout == "one\ntwo\nend\n" * 2, done.stderr
 
 
 @LONG

@@ -38,6 +38,7 @@ _PIECE = 256 << 10  # part of the format: see `checksum`
 _OLDER_COPY = "Use another copy of the file, if you have one."
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
+_Path = Annotated[str, msgspec.Meta(max_length=4096, pattern=r"\A[^\x00]*\Z")]
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -86,6 +87,9 @@ class Label(msgspec.Struct, frozen=True):
     images: tuple[Member, ...] = ()
     libraries: tuple[Member, ...] = ()
     parts: tuple[SavedPart, ...] = ()
+    output: _Path = ""  # these three: see `omcore.jobs.store.Meta`; only files that the job has open
+    errors: _Path = ""
+    appended: Annotated[tuple[_Path, ...], msgspec.Meta(max_length=2)] = ()
 
 
 def images_of(images: Path, part: int) -> Path:
@@ -244,4 +248,5 @@ def view_of(label: Label, size: int) -> SavedView:
         skip_input_bytes=0 if label.input_ended or 0 in about.tty else label.input_bytes,
         output_bytes=label.output_bytes,
         own_tmp="/tmp" in label.apart,
+        outputs=tuple(filter(None, (label.output, label.errors))),
     )

@@ -271,6 +271,7 @@ class FileSaver:
         written = {name: one.base + len(one.kept) for name, one in relay.streams.items()}
         out, err, tty = (written.get(name, 0) for name in STREAMS)
         received = files.input_bytes
+        opened = {file.path for file in files.saved if file.use in ("appends", "writes")}
         return Label(
             key=secrets.token_bytes(32),
             job=home.id,
@@ -287,6 +288,9 @@ class FileSaver:
             input_bytes=received,
             input_ended=relay.eof_at == received,
             output_bytes=(out, err, tty),
+            output=home.meta.output if home.meta.output in opened else "",
+            errors=home.meta.errors if home.meta.errors in opened else "",
+            appended=home.meta.appended,
         )
 
     async def _make_lasting(self, home: HomeJob) -> None:
