@@ -22,7 +22,7 @@ from omcore.host.processor.past_processors import History
 from omcore.pods.control.events import Continued, Ended, Gone, Output, PodEvent, SignalTaken, Stopped, Taken
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodForkServer, PodSpec
-from omcore.types import HomeDoor, JobId, RunSpec
+from omcore.types import HomeDoor, JobId, PlaceTable, RunSpec, replace
 from tests.support.waiting import until
 
 CRIU = find_criu()
@@ -163,6 +163,7 @@ class Home:
         self.files = CopyMounts()
         self.home: HomeDoor | None = None
         self.apart: tuple[str, ...] = ()
+        self.away = False
         self.kind = HERE  # that the next pod takes its processor for
         self.history = traced_history() if os.environ.get("TRACED") else ""
 
@@ -187,6 +188,11 @@ class Home:
         server = FileServer(ServerTask(str(self.path / "server"), str(self.path / "grants"), hide))
         self.home = server.grant("0" * 32, (0, 1), "node", self.path / "door", "127.0.0.1")
 
+    async def go_away(self) -> None:
+        """From now on each job is trapped as on another node than its home, but keeps this machine's files."""
+        await self.start_file_server()
+        self.home, self.away = replace(self.home, table=PlaceTable(("/run/lock",), ("/",))), True
+
     def spec(self) -> PodSpec:
         self.made += 1
         directory = self.path / f"pod{self.made}"
@@ -199,10 +205,12 @@ class Home:
             JobId("0" * 32), directory, CRIU, self.path / "kdat", masks,
             own_net=self.own_net, store=store, files=self.files, home=self.home,
             view=self.home and NodeView(ViewTask(f"{self.path}/view", f"{self.path}/cache", 1 << 28, self.home.door)),
-            apart=self.apart, processor=str(self.kind or ""),
+            apart=self.apart, away=self.away, processor=str(self.kind or ""),
         )  # fmt: skip
 
     async def pod(self, on_event: Callable[[PodEvent], None]) -> Pod:
+        if os.environ.get("AWAY") and not self.home:
+            await self.go_away()
         pod = await Pod.create(
             self.spec(), on_event, self.fork_server if self.pods else None
         )  # as engines do for guests
