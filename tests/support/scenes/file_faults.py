@@ -254,6 +254,15 @@ def a_script_runs_as_soon_as_home_has_made_it_executable(home, a, b):
 
 
 @scene
+def a_directory_of_root_shows_as_it_does_at_home_and_stays_writable(home, a, b):
+    directory = os.open(a("/tmp"), os.O_RDONLY)
+    for name in (f"owned-{os.urandom(8).hex()}-{number}" for number in range(2)):
+        assert os.fstat(directory).st_uid == os.stat("/tmp").st_uid
+        os.mkdir(name, dir_fd=directory)
+        os.rmdir(name, dir_fd=directory)
+
+
+@scene
 def close_reports_what_sshfs_reports_only_then(home, a, b):
     (disk := home / "disk").mkdir()
     fill_disk(disk)
