@@ -250,7 +250,8 @@ def a_script_runs_as_soon_as_home_has_made_it_executable(home, a, b):
     a.barrier(), a(home / "script").stat()
     (home / "script").chmod(0o755)
     a.barrier()
-    assert sh(str(a(home / "script")), "/") == "ran\n"
+    # Under Yama, the view sees the calls of a process only in a user namespace below its own, as that of a pod is.
+    assert sh(f"unshare -c {a(home / 'script')}", "/") == "ran\n"
 
 
 @scene
