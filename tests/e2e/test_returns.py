@@ -429,6 +429,15 @@ def test_a_job_returns_for_its_users_keys(keys, meeting, use):
     wait_for(lambda: f"has returned home to use the keys in {keys}" in meeting.omview("why", meeting.name))
 
 
+def test_a_job_stays_while_it_has_a_key_open(keys, meeting):
+    job = meeting.job(node="node1")
+    job(f"kept.append(open('{keys}/credentials/token'))")
+    for words in (("can-move", meeting.name), ("migrate", meeting.name, "node2")):
+        assert "keys never leave their home" in " ".join(meeting.omview(*words).split())
+    job("kept.pop().close()")
+    meeting.hosts.migrate(meeting.name, "node2")
+
+
 def test_a_job_that_cannot_return_is_refused_the_keys_and_told_why(keys, meeting):
     job = meeting.job("--not", "node1")
     job(f"os.chdir({keys!r})")

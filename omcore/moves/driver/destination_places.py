@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.files.home_mount import keys_of
 from omcore.files.places import in_use
 from omcore.files.places.survey import home_directory
 from omcore.files.places.table import TEMPORARY, Work
@@ -48,11 +49,15 @@ async def ask_with_places(
     """Return a destination's answer, and the job's table there; None if it gets nothing from its home."""
 
     async def attempt(table: PlaceTable | None) -> NeedsChecked:
+        if table and (no := await asyncio.to_thread(_keys_in_use, mover, table)):
+            return NeedsChecked((no,), 0)
         return await ask(replace(question, files="check", table=table))
 
     if no := disks.why_closed(dest):
         return NeedsChecked((no,), 0), None
     if question.files == "home" or (question.files in BY_PLACES and mover.table and mover.table.is_whole):
+        if no := await asyncio.to_thread(_keys_in_use, mover, PlaceTable()):
+            return NeedsChecked((no,), 0), None
         return await ask(replace(question, files="home")), PlaceTable()
     if question.files not in BY_PLACES:
         return await ask(question), None
@@ -85,6 +90,16 @@ def dependence(table: PlaceTable | None, home: str) -> Check:
         return Check.passed("home_files", f"It would use the files of {home}, and pause while {home} is away")
     places = ", ".join(clean(path, 60) for path in table.at_home[:_SHOWN]) + ", …" * (len(table.at_home) > _SHOWN)
     return Check.passed("own_files", f"It would depend on {home} only if it uses {places}")
+
+
+def _keys_in_use(mover: Mover, table: PlaceTable) -> Check | None:
+    """Refuse a job that has keys open which its home would have to serve.  Blocks."""
+    keys = keys_of(mover.account)
+    for path in (*(file.path for file in mover.needs.files), *mover.needs.directories):
+        if is_within(path, *keys) and table.is_at_home(path):
+            text = f"it uses {clean(path, 200)}, and keys never leave their home"
+            return Check.refusal("keys_in_use", text, "It can move when it has closed that.")
+    return None
 
 
 def _files_differ(answer: NeedsChecked) -> bool:
