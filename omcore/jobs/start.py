@@ -314,6 +314,8 @@ class JobStarter:
                 places = await asyncio.to_thread(scratch.places)
                 in_memory = await asyncio.to_thread(needed_in_memory, spec.cwd, spec.command)
                 door = await self._jobs.components.home_files.serve_start(home.id, runner, spec)
+                if door is None and spec.redirections:
+                    spec = replace(spec, redirections=spec.redirections.with_appends_forwarded())
                 launch = Launch(
                     job=home.id,
                     token=token,

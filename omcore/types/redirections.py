@@ -70,6 +70,11 @@ class Redirections(msgspec.Struct, frozen=True):
         wanted = 1 if self.joined else number
         return next((one.path for one in self.named if one.number == wanted), "")
 
+    def with_appends_forwarded(self) -> Redirections:
+        """Return these for a node that gets no file from home.  Two machines that append overwrite each other."""
+        appending = {one.number for one in self.files if one.number and one.appends}
+        return msgspec.structs.replace(self, named=tuple(one for one in self.named if one.number not in appending))
+
     @property
     def appended(self) -> tuple[str, ...]:
         """The directories of the outputs that the job is to append to itself."""

@@ -17,6 +17,7 @@ from omcore.host.linux import procfs
 from omcore.moves.driver.shared_disks import _apart_from_clone
 from omcore.protocol.messages.disks import DIRECTORY, UNUSED, AskMarks, Disk, Disks, Mark
 from omcore.types import PlaceTable, replace
+from omcore.types.redirections import NamedFile, RedirectedFile, Redirections
 
 TOPS = dict.fromkeys("/proc /sys /dev /run /tmp /usr /etc /var /opt /home /scratch".split(), DIRECTORY)
 TOPS |= {"/bin": "->'usr/bin'", "/root": UNUSED}
@@ -192,6 +193,13 @@ def test_with_a_shared_home_a_disk_below_var_or_opt_is_still_home_s(point, on_no
 def test_a_lock_file_is_known_by_a_word_of_its_name():
     locks = ["/tmp/my.lock", "/tmp/mylockfile", "/tmp/gpu0.lck", "/tmp/LOCK", "/tmp/lock_3"]
     assert list(filter(is_lock_name, [*locks, "/tmp/block", "/tmp/clock.txt", "/tmp/x.lock/log"])) == locks
+
+
+def test_a_node_that_gets_nothing_from_home_is_not_given_an_output_to_append_to():
+    files = RedirectedFile(1, 0, 0, appends=True), RedirectedFile(2, 0, 0)
+    named = NamedFile(1, "/nfs/log", 0, 0, 7, 0), NamedFile(2, "/nfs/errors", 0, 0, 8, 0)
+    wanted = Redirections(files=files, named=named)
+    assert (wanted.appended, wanted.with_appends_forwarded().named) == (("/nfs",), named[1:])
 
 
 def test_a_command_line_appends_through_home_unless_one_kernel_has_the_disk():
