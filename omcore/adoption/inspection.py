@@ -53,7 +53,7 @@ def stand(question: Look) -> Inspection:
     surroundings.worker = question.workers and needs_forwarding(surroundings, surroundings.semaphores)
     if not question.part:
         return _inspection(surroundings, question)
-    return _with(_with_live_tmp_or_copy(surroundings, question), *own_positions.checks(surroundings))
+    return _with(_with_or_without_live_tmp(surroundings, question), *own_positions.checks(surroundings))
 
 
 def _from_outside(surroundings: Surroundings, question: Look) -> Inspection:
@@ -62,8 +62,8 @@ def _from_outside(surroundings: Surroundings, question: Look) -> Inspection:
     return Inspection(surroundings, tuple(replaceable(surroundings, nothing)), seen)
 
 
-def _with_live_tmp_or_copy(surroundings: Surroundings, question: Look) -> Inspection:
-    if surroundings.worker or live_tmp.is_turned_off(surroundings):
+def _with_or_without_live_tmp(surroundings: Surroundings, question: Look) -> Inspection:
+    if surroundings.worker:
         return _inspection(surroundings, question)
     why = live_tmp.reason(surroundings)
     obstacle = question.no_live_tmp or ("" if why else live_tmp.why_not_by_default(surroundings, question.live_tmp))
@@ -75,7 +75,7 @@ def _with_live_tmp_or_copy(surroundings: Surroundings, question: Look) -> Inspec
         bars = workers.OBSTACLES if why else (*workers.OBSTACLES, *workers.LOSSES)
         if not (obstacle := next((one.text for one in (*live.checks, *live.seen.checks) if one.code in bars), "")):
             return live
-    return _with(_inspection(surroundings, question), live_tmp.copied(surroundings, why, obstacle))
+    return _with(_inspection(surroundings, question), live_tmp.without(surroundings, why, obstacle))
 
 
 def _with(inspection: Inspection, *checks: Check) -> Inspection:

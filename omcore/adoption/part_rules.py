@@ -58,7 +58,7 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
         yield Check.refusal("jobserver", text, "Move the programs that it runs instead; balancing does.")
     copied = [one for one in surroundings.scratch_shared if not (surroundings.worker and is_forwarded(one.path))]
     for file in copied[:1]:
-        text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
+        text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, which needs a live /tmp"
         yield Check.refusal("scratch_shared", text, _OWN_FILE)
     for file in surroundings.network_shared[:1]:
         both = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open"
@@ -75,7 +75,7 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
 def needs_forwarding(surroundings: Surroundings, shares_semaphores: bool) -> bool:
     """Return whether a process shares semaphores, sockets, memory or extra pipes, and so must leave as a worker.
 
-    Other parts can do without /dev/fuse, by taking a copy of their job's /tmp.
+    Other parts can do without that.
     """
     return shares_semaphores or bool(surroundings.relayed or surroundings.regions or _outside_pipes(surroundings))
 

@@ -18,7 +18,9 @@ MOUNTS_NOTE = "/run/omview/mounts"
 TRAP_NOTE = "/run/omview/trapped"
 """Exists in a pod whose job has the seccomp filter of `trapped/`."""
 SEEKS_NOTE = "/run/omview/seeks"
-"""The same for the filter of `trapped/seeks.py`.  It has an entry for each pipe that stands for a file."""
+"""The same for the filter of `trapped/notifying_trap.py`.  It has an entry for each pipe that stands for a file."""
+OUTPUTS_NOTE = "/run/omview/outputs"
+"""Has an entry MOUNT-INODE for each file that a dump replaces by a pipe: see `shim/inherited/shared_outputs.py`."""
 FILTERS_NOTE = "/run/omview/filters"
 """In the place of those two: how many seccomp filters of a thread are omview's at most.  Empty if all of them are."""
 _OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
@@ -174,6 +176,14 @@ def redirected(pid: int) -> set[str]:
     """Return the pipes in which the job of a process can seek, as /proc names them."""
     try:
         return set(os.listdir(f"/proc/{pid}/root{SEEKS_NOTE}"))
+    except OSError:
+        return set()
+
+
+def shared_outputs(pid: int) -> set[str]:
+    """Return the entries of `OUTPUTS_NOTE` in the pod of a process."""
+    try:
+        return set(os.listdir(f"/proc/{pid}/root{OUTPUTS_NOTE}"))
     except OSError:
         return set()
 

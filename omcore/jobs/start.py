@@ -29,7 +29,6 @@ from omcore.errors import (
 )
 from omcore.files import scratch
 from omcore.files.home_mount import check_door, mount_checks
-from omcore.files.places.survey import needed_in_memory
 from omcore.files.places.table import IN_MEMORY
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.addresses import candidates
@@ -56,7 +55,6 @@ from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import AskBoot, Boot, Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.types import (
-    BY_PLACES,
     Account,
     Actor,
     HomeDoor,
@@ -68,8 +66,10 @@ from omcore.types import (
     replace,
 )
 from omcore.types.batches import LONGEST_SCRIPT
+from omcore.types.ids import policy_of
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import ALWAYS
+from omcore.types.places import is_within
 from omcore.types.redirections import Redirections
 from omcore.users.confinement import FREE, Confinement, within
 
@@ -229,7 +229,7 @@ class JobStarter:
     async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
         (network, wishes, account), (job, runner, _, entry, *_), user = checked, granted, self.owner(actor)
         spec = replace(spec, net=f"own={network.address}" if network.address else network.net)
-        spec = replace(spec, processor=mode_for(self._context, spec, runner))
+        spec = replace(spec, processor=mode_for(self._context, spec, runner), files=policy_of(spec.files))
         if runner == self._context.me and self._context.settings.drain:
             name = self._context.info.name
             raise Refused(
@@ -239,7 +239,7 @@ class JobStarter:
         spec = self._for_runner(spec, granted)
         token = secrets.token_bytes(16)
         batch_job = self._jobs.queued.get(entry) if spec.script else None  # it has the command as it was typed
-        redirected = spec.redirections or Redirections()
+        redirected, at_home = spec.redirections or Redirections(), runner == self._context.me
         meta = Meta(
             id=job,
             name=spec.name,
@@ -265,9 +265,9 @@ class JobStarter:
             trapped=bool(spec.remains_since_ns),
             limits=spec.limits if account else (),
             clock=RunTime(spec.time, since=time.time()) if spec.time else None,
-            output=spec.output.out[:LONGEST_PATH] if spec.output else redirected.given_output(1),
-            errors=spec.output.err[:LONGEST_PATH] if spec.output else redirected.given_output(2),
-            appended=redirected.appended,
+            output=spec.output.out[:LONGEST_PATH] if spec.output else redirected.given_output(1, at_home),
+            errors=spec.output.err[:LONGEST_PATH] if spec.output else redirected.given_output(2, at_home),
+            appends_to_output=not spec.output or spec.output.append,
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         meta = self._jobs.components.leases.with_lease(meta, runner)
@@ -312,7 +312,6 @@ class JobStarter:
                 await self._start_here(home.id, spec, runner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
-                in_memory = await asyncio.to_thread(needed_in_memory, spec.cwd, spec.command)
                 door = await self._jobs.components.home_files.serve_start(home.id, runner, spec)
                 if door is None and spec.redirections:
                     spec = replace(spec, redirections=spec.redirections.with_appends_forwarded())
@@ -324,8 +323,9 @@ class JobStarter:
                     about=pack(home.about(to=runner)),
                     places=places,
                     home=door,
+                    boot=granted.boot,
                 )
-                await self._launch_at(home, runner, replace(launch, boot=granted.boot, in_memory=in_memory))
+                await self._launch_at(home, runner, launch)
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
@@ -457,8 +457,8 @@ class JobStarter:
         name = self._context.info.name
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
-        if launch.in_memory and launch.spec.files != "check" and IN_MEMORY in scratch.apart(launch.places):
-            text = f"{name} cannot see {clean(launch.in_memory, 300)}, which is in the memory of the job's home."
+        if path := _start_in_memory(launch):
+            text = f"{name} cannot see {clean(path, 300)}, which is in the memory of the job's home."
             raise Refused(text, "Put it on a disk, or start the job at home and then: omview migrate")
         async with contextlib.AsyncExitStack() as undo:
             self._jobs.new_copy(launch.job, undo)
@@ -493,6 +493,14 @@ class JobStarter:
         self._jobs.components.reverse_connections.listen()
 
 
+def _start_in_memory(launch: Launch) -> str:
+    """Return the job's directory or program if that is in its home's /dev/shm.  No trap can send a start home."""
+    spec = launch.spec
+    paths = (os.path.normpath(os.path.join(spec.cwd, name)) for name in (".", *spec.command[:1]))
+    path = next((path for path in paths if is_within(path, IN_MEMORY)), "")
+    return path if path and spec.files != "check" and IN_MEMORY in scratch.apart(launch.places) else ""
+
+
 def _lacks_directory(launch: Launch) -> bool:
     """Return whether the job would work in a directory of this node that does not exist.  Blocks."""
     cwd, door = launch.spec.cwd, launch.home
@@ -522,11 +530,11 @@ def _is_directory(path: str) -> bool:
 
 
 def _apart(launch: Launch) -> tuple[str, ...]:
-    """Return the job's private scratch directories: not those with its cwd or an existing file it names."""
-    named = [launch.spec.cwd, *(word for word in launch.spec.command if word.startswith("/") and os.path.lexists(word))]
-    if launch.home or launch.spec.files in BY_PLACES:  # a file of this node says nothing about the job's
-        return scratch.private(scratch.apart(launch.places), launch.home.table if launch.home else None)
-    return tuple(place for place in scratch.apart(launch.places) if place not in map(scratch.place_below, named))
+    """Return the job's private scratch directories.  With `--files check`, it has the node's in which it works."""
+    places = scratch.private(scratch.apart(launch.places), launch.home.table if launch.home else None)
+    if launch.spec.files == "check":
+        return tuple(place for place in places if place != scratch.place_below(launch.spec.cwd))
+    return places
 
 
 def shown_command(command: tuple[str, ...], room: int = COMMAND_CHARS) -> tuple[str, ...]:

@@ -130,8 +130,14 @@ class Meta(msgspec.Struct, frozen=True):
     replaced_in: JobId = JobId("")  # of a part whose node is said to be off: the list that runs its task again
     untold: tuple[Lease, ...] = ()  # revoked leases of which their runners have not heard yet
     errors: str = ""  # the file for its errors; with --output, "" if that is `output`
-    appended: tuple[str, ...] = ()  # the directories of its outputs, if its caller has opened them with `>>`
     needs_home: str = ""  # what it has returned home to do, as `HomeNeed.words`; nothing moves it unasked since
+    appends_to_output: bool = True  # False: its start has emptied `output` and `errors`
+
+    @property
+    def own_outputs(self) -> tuple[str, ...]:
+        """Its files of output that no other program is expected to write to."""
+        names = () if self.appends_to_output else filter(None, (self.output, self.errors))
+        return tuple(os.path.join(self.cwd, name) for name in names)
 
     def end_record(self, end: End, runner: str) -> EndRecord:
         """Return all that is recorded about the job's end, given the one in its journal."""

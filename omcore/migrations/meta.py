@@ -1,6 +1,7 @@
 """The metadata of a job at its home.
 
 Up to 0.2.0, `cancelled` stayed when a job outlived the signal, and its status decided whether that signal had ended it.
+Up to 0.3.0, `files` could be "ship".
 """
 
 from __future__ import annotations
@@ -20,6 +21,9 @@ def upgrade(data: bytes, own_status: Callable[[], int]) -> bytes:
     """
     try:
         meta = msgspec.json.decode(data, type=dict[str, Any])
+        if meta.get("files") == "ship":
+            meta["files"] = "home"
+            data = msgspec.json.encode(meta)
         if "lost_part" in meta or not (meta.get("cancelled") and meta.get("ended")):
             return data
         (signum, at), status = meta["cancelled"], own_status()

@@ -68,11 +68,11 @@ class Descriptors:
         self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self.pipes: set[tuple[tuple[int, int], str]] = set()  # named ones: device and inode, and link
         self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp, /dev/shm and so on
-        self.logs: set[tuple[tuple[int, int], str]] = set()  # and for other files that are open for appending
         self.locked: dict[str, str] = {}  # paths, by what /proc/locks calls them
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
         self.mount_ids: set[str] = set()  # that the job sees
+        self.shared_outputs: set[str] = set()  # see `OUTPUTS_NOTE`
         self.sockets: dict[int, tuple[int, int, str]] = {}  # by inode: PID, descriptor, owner
         self.rings: set[tuple[int, int]] = set()  # of io_uring: PID and inode
 
@@ -147,6 +147,8 @@ class Descriptors:
         s = os.stat(entry)
         if found.pages(path, s.st_ino):
             return
+        if st.S_ISREG(s.st_mode) and self._becomes_a_pipe(pid, fd, s.st_ino):
+            return
         key = self._key(path, s)
         if path == "/dev/tty" and key == "fd terminal":
             reads = int(procfs.fdinfo(pid, fd).get("flags", "0"), 8) & os.O_ACCMODE != os.O_WRONLY
@@ -167,8 +169,6 @@ class Descriptors:
             found.hold("fd path", who)
         elif key == "fd file" and place_of(path) not in ("", *OF_HOME):
             self.scratch.add(((s.st_dev, s.st_ino), path))
-        elif key == "fd file" and flags & os.O_APPEND and flags & os.O_ACCMODE:
-            self.logs.add(((s.st_dev, s.st_ino), path))
         elif key == "fd fifo":
             self.pipes.add(((s.st_dev, s.st_ino), path))
         if strange := flags & ~(_OPEN_FLAGS | _KERNELS_FLAGS):
@@ -221,6 +221,13 @@ class Descriptors:
                 target=target,
             )
         )
+
+    def _becomes_a_pipe(self, pid: int, fd: int, inode: int) -> bool:
+        if not self.shared_outputs:
+            return False
+        info = procfs.fdinfo(pid, fd)
+        writes = int(info.get("flags", "0"), 8) & os.O_ACCMODE
+        return bool(writes) and f"{info.get('mnt_id')}-{inode}" in self.shared_outputs
 
     def _key(self, path: str, s: os.stat_result) -> str:
         """Return the preflight table's key for a descriptor that has a path."""

@@ -11,10 +11,9 @@ from functools import cache
 
 from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
-from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode
+from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode, shared_outputs
 from omcore.capture.temp_files import run_places
 from omcore.capture.temp_files.home_search import place_of
-from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
 from omcore.host.linux import file_calls, inherited_filter, proc, procfs
@@ -155,12 +154,11 @@ class _Examination:
     def _outsiders(self, root: int) -> None:
         held = self._descriptors
         # Rivals and the file server have a lock file open too.  `lock_copied` names the loss, if a copy is made.
-        lock_files = set(filter(is_lock_name, held.locked.values()))
+        lock_files = set(held.locked.values())
         scratch = {(file, path) for file, path in held.scratch if path not in lock_files}
         for key, sharers in (
             ("deleted_shared", outsiders.of_deleted(held.deleted, root)),
             ("scratch_shared", outsiders.of_scratch(scratch, root)),
-            ("log_shared", outsiders.of_logs(held.logs, root)),
             ("lock_awaited", outsiders.of_locks(held.locked, root)),
         ):
             for pid, path in sharers:
@@ -242,6 +240,7 @@ class _Examination:
             if is_timed and not process_state.is_shell(stat.ppid):
                 found.hold("parent_clock", _name(root), _name(stat.ppid))
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
+        self._descriptors.shared_outputs = shared_outputs(root)
         self._cgroup = control_groups(root)
         if found.in_pod:
             found.own_in_run = run_places.own(f"/proc/{root}/root")

@@ -1,7 +1,7 @@
-"""Finds signs that a part must mount its job's /tmp (a live view), though it shares no pipes, sockets or semaphores.
+"""Decides whether a part without pipes, sockets or semaphores of its job leaves as a worker all the same.  Blocking.
 
-Without such a sign a part gets a copy where a live view is not possible, and also if a user moves it with children,
-because those could not leave it.  Blocking.
+Then its calls are trapped, and it mounts its job's /tmp and /dev/shm (a live view).  That is the rule.  A part goes
+without where it is impossible, and if a user moves it with children, because those could not leave a worker.
 """
 
 from __future__ import annotations
@@ -15,34 +15,26 @@ from omcore.forwarding.holdings import is_forwarded
 from omcore.host.linux import procfs
 from omcore.preflight import workers
 from omcore.preflight.file_positions import positions
-from omcore.preflight.obstacles import TMP_COPIED
+from omcore.preflight.obstacles import UNTRAPPED
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
+from omcore.types.places import is_within
 
-GETS_A_COPY = "it gets a copy of"
 CANNOT_SEEK = "it cannot seek in a file to which omview run is redirected"
-SWITCH = "OMVIEW_TMP"
-_RISK = "shares neither locks there nor logs on NFS safely"
-_ASKED = f"{SWITCH}=live is in its environment"
-
-
-def is_turned_off(surroundings: Surroundings) -> bool:
-    """Return whether the user has asked for a copy of /tmp instead of a live view."""
-    with contextlib.suppress(OSError):  # it has ended
-        return procfs.environment(surroundings.pid).get(SWITCH) == "copy"
-    return False
+_IN_MEMORY = "/dev/shm"
+_UNTRAPPED = f"its calls are not trapped, and it gets a copy of its job's {_IN_MEMORY}"
+_WHOLE = "If that does harm, move all of the job."
 
 
 def reason(surroundings: Surroundings) -> str:
-    """Return why a part needs a live view of /tmp rather than a copy, or "" if nothing suggests that."""
+    """Return why a part needs a live view, or "" if nothing suggests that."""
     with contextlib.suppress(OSError):  # it has ended
         environment = procfs.environment(surroundings.pid)
-        if environment.get(SWITCH) == "live":
-            return _ASKED
         if any(is_forwarded(one.path) for one in surroundings.scratch_shared):
-            return "it has a file there open together with its job"
-        if surroundings.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):
-            return "make's jobserver is there"
+            return "it has a temporary file open together with its job"
+        has_jobserver = surroundings.jobserver or "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", "")
+        if surroundings.has_children and has_jobserver:
+            return "it uses make's jobserver"
     return ""
 
 
@@ -60,18 +52,14 @@ def _could_leave(child: procfs.Stat) -> bool:
     return bool(child.busy) or time.clock_gettime(time.CLOCK_BOOTTIME) > child.start / os.sysconf("SC_CLK_TCK") + 1
 
 
-def copied(surroundings: Surroundings, why: str, obstacle: str) -> Check:
-    """Return the check for a process that gets a copy of /tmp unasked.  `why` is its `reason` for a live view."""
-    if not why:
-        hint = f"If that does no harm, start it with {SWITCH}=copy."
-        for file in positions(surroundings.pids):
-            changes = file.flags & os.O_ACCMODE == os.O_RDWR and file.path not in surroundings.outputs
-            if changes and is_forwarded(file.path):
-                text = f"{GETS_A_COPY} {clean(file.path, 200)}, whose changes its job sees only at its end"
-                return Check.warning(TMP_COPIED, text, hint, loss=True)
-        if surroundings.redirected:
-            text = f"{GETS_A_COPY} its job's /tmp, and {CANNOT_SEEK}: {obstacle}"
-            return Check.warning(TMP_COPIED, text, hint, loss=True)
-        return Check.warning(TMP_COPIED, f"{GETS_A_COPY} its job's /tmp, and {_RISK}: {obstacle}", hint)
-    text = f"{GETS_A_COPY} its job's /tmp, although {why}: {obstacle}"
-    return Check(False, why == _ASKED, TMP_COPIED, text, "Move all of the job.", loss=why != _ASKED)
+def without(surroundings: Surroundings, why: str, obstacle: str) -> Check:
+    """Return the warning for a process that gets no live view.  `why` is its `reason` for one."""
+    if why:
+        return Check.warning(UNTRAPPED, f"{_UNTRAPPED}, although {why}: {obstacle}", _WHOLE, loss=True)
+    for file in positions(surroundings.pids):
+        may_change = file.flags & os.O_ACCMODE == os.O_RDWR and file.path not in surroundings.outputs
+        if may_change and is_within(file.path, _IN_MEMORY):
+            text = f"it gets a copy of {clean(file.path, 200)}, whose changes its job sees only at its end"
+            return Check.warning(UNTRAPPED, text, _WHOLE, loss=True)
+    seeks = f", and {CANNOT_SEEK}" if surroundings.redirected else ""
+    return Check.warning(UNTRAPPED, f"{_UNTRAPPED}{seeks}: {obstacle}", _WHOLE, loss=bool(seeks))

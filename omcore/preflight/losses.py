@@ -15,8 +15,9 @@ from collections.abc import Iterator
 from omcore.capture.open_files import Duplicate
 from omcore.capture.pod_processes import MOUNTS_NOTE
 from omcore.capture.temp_files.home_search import PAGED, TRIPWIRES
-from omcore.host.linux import procfs, syscalls
+from omcore.host.linux import file_calls, procfs, syscalls
 from omcore.host.linux.proc import read_bytes
+from omcore.shim.view_calls import MOUNT_NAME
 
 _MCAST_MSFILTER = 48
 _GROUP_FILTER = struct.Struct("I4x128s8x")  # interface, group; the kernel fills in the mode and the number of sources
@@ -52,9 +53,14 @@ def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
     added = [mount for mount in mounts if mount.id not in known and kinds.get(mount.parent) not in _SELF_MOUNTING]
     tripwires = {mount.device for mount in mounts if mount.point == TRIPWIRES}
     of_node = {(mount.device, mount.root, mount.point) for mount in procfs.mounts()} if added else set()
-    added = [mount for mount in added if mount.device not in tripwires]
+    added = [mount for mount in added if mount.device not in tripwires and not _is_appended_file(pid, mount)]
     points = (mount.point for mount in added if (mount.device, mount.root, mount.point) not in of_node)
     return [point for point in points if point != PAGED]
+
+
+def _is_appended_file(pid: int, mount: procfs.Mount) -> bool:
+    """See `omcore/shim/trapped/appends.py`."""
+    return mount.source == MOUNT_NAME and file_calls.is_regular(f"/proc/{pid}/root{mount.point}")
 
 
 def multicast_groups(pid: int, fd: int) -> list[str]:

@@ -74,6 +74,7 @@ class NeededFile(msgspec.Struct, frozen=True):
     inode: int = 0  # only of a file open for writing: with the time it tells whether both nodes see the same one
     mtime_ns: int = 0
     target: str = ""  # of a symbolic link that the job has opened itself
+    appends: bool = False
 
 
 class Needs(msgspec.Struct, frozen=True):
@@ -105,7 +106,6 @@ class Needs(msgspec.Struct, frozen=True):
     locked: tuple[str, ...] = ()  # a file that it has locked, for each place like /tmp
     listens_at: tuple[str, ...] = ()  # the IPv4 addresses of `ports`; CRIU binds one of IPv6 even where it is missing
     shared: tuple[tuple[str, str], ...] = ()  # some files in /tmp and /var/tmp that others write to, with the writer
-    deleted: tuple[str, ...] = ()  # a deleted file that it has open, for each place like /tmp
     leased: tuple[str, ...] = ()  # some of the files on which it has a lease
     meetings: tuple[Meeting, ...] = ()
     own_in_run: tuple[str, ...] = ()  # as in `Findings`
@@ -171,7 +171,6 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         compared=compared,
         locked=_locked_in_places(findings),
         shared=tuple((clean(one.thing, 200), clean(one.owner, 64)) for one in findings.shared_temporary[:_SHOWN]),
-        deleted=_one_in_each_place(file.path for file in findings.files if file.deleted),
         leased=tuple(dict.fromkeys(clean(path, 200) for path in findings.leases))[:_SHOWN],
         meetings=meetings,
         own_in_run=findings.own_in_run,
@@ -241,7 +240,8 @@ def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
     if not st.S_ISREG(file.mode):
         return NeededFile(file.path, -1, file.mode, target=file.target)
     if file.writable:
-        return NeededFile(file.path, -1, file.mode, "", file.inode, file.mtime_ns)
+        appends = bool(file.flags & os.O_APPEND or (before and before.appends))
+        return NeededFile(file.path, -1, file.mode, "", file.inode, file.mtime_ns, appends=appends)
     if before is not None and before.inode:
         return before
     return NeededFile(file.path, file.size, file.mode, mtime_ns=file.mtime_ns)

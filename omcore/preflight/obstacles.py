@@ -15,10 +15,8 @@ ON_REQUEST = "cpu_lacks"
 """The code of a warning that prevents automatic moves but not manual ones."""
 NO_WAY_BACK = "criu_one_way"
 """The code of the warning that the destination has a newer CRIU.  It prevents automatic moves too."""
-TMP_COPIED = "tmp_copied"
-"""The code of the warning that a part gets a copy of /tmp unasked.  It prevents automatic moves too."""
 UNTRAPPED = "untrapped"
-"""The code of the warning that a worker's calls cannot be trapped.  It prevents automatic moves too."""
+"""The code of the warning that a part's calls are not trapped.  It prevents automatic moves too."""
 MAPPING_AWAY = "mapping_away"
 """The code of the warning that other programs may use a job's mapped file.  It prevents automatic moves too."""
 TO_ACCEPT = "To accept that: omview migrate --yes"
@@ -27,7 +25,7 @@ TO_ACCEPT = "To accept that: omview migrate --yes"
 def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
     """Return the warnings that a move repeats: its losses, and the risks that it leaves."""
     named = {
-        check.text: check for check in checks if check.loss or check.code in (TMP_COPIED, NO_WAY_BACK, MAPPING_AWAY)
+        check.text: check for check in checks if check.loss or check.code in (UNTRAPPED, NO_WAY_BACK, MAPPING_AWAY)
     }
     return tuple(named.values())  # preflight and the check of the frozen job mostly find the same
 
@@ -45,7 +43,7 @@ def first_obstacle(
     if fatal := next((check for check in checks if check.fatal and check.code != waived), None):
         return fatal
     if unasked:
-        asking = (ON_REQUEST, NO_WAY_BACK, TMP_COPIED, UNTRAPPED, MAPPING_AWAY)
+        asking = (ON_REQUEST, NO_WAY_BACK, UNTRAPPED, MAPPING_AWAY)
         return next((check for check in checks if check.loss or check.code in asking), None)
     for loss in sorted(unaccepted(checks, accept), key=lambda check: check.transient):
         return replace(loss, code=LOSS, hint=f"{loss.hint} {TO_ACCEPT}".strip())

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from omcore.capture import pipe_ends
-from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.open_files import borrow_each
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import is_file_server, lock_rows, stat, tree
@@ -67,12 +66,6 @@ def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, s
     for one in _holders(lambda link: link in links, root) if files else ():
         if not one.in_pod and (one.file, one.name) in files and one.flags & os.O_ACCMODE:
             yield one.pid, one.name
-
-
-def of_logs(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, str]]:
-    """Yield PID and path for each process outside the job that can write to one of these files on a network disk."""
-    network = NetworkMounts(procfs.mounts(root)) if files else None
-    yield from of_scratch({(file, link) for file, link in files if network and network.kind_at(link)}, root)
 
 
 def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:

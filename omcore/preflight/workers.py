@@ -123,13 +123,13 @@ def job_of(pid: int) -> list[int]:
 def in_its_job(findings: Findings, surroundings: Surroundings) -> Iterator[Check]:
     """Yield checks for resources that a departing tree shares with its job, or may share later.
 
-    A part that only sees /tmp live gets no tasks, and with a copy it would not reach the job's resources either.
+    A part that only sees /tmp live gets no tasks, and without that it would not reach the job's resources either.
     """
     own, job = [task.pid for task in findings.tasks], job_of(findings.root_pid)
     nameless = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
     concerned = own if surroundings.for_files and not surroundings.scratch_shared else job
     memory = _shared_memory([] if surroundings.may_share_memory else concerned)
-    listeners = _listeners(concerned, ports=concerned is job)  # its own port moves with it, as it does with a copy
+    listeners = _listeners(concerned, ports=concerned is job)  # its own port moves with it, as with any part
     for found in (outsiders("a semaphore", nameless, own[0], job), memory, listeners):
         yield from islice(found, 1)
     yield Check.passed(

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 from typing import Annotated, Literal
 
 import msgspec
 
-Kind = Literal["socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory", "memory lock", "keys"]
+Kind = Literal[
+    "socket", "abstract", "tcp", "udp", "pipe", "lock", "watch", "mapping", "memory", "memory lock", "keys", "append",
+    "open log",
+]  # fmt: skip
 LONGEST_SUBJECT = 300
 _WORDS: dict[Kind, str] = {
     "socket": "reach the socket {}",
@@ -20,7 +24,25 @@ _WORDS: dict[Kind, str] = {
     "memory": "use /dev/shm/{}",
     "memory lock": "lock {}",
     "keys": "use the keys in {}",
+    "append": "append to {}",
+    "open log": "rename, link or remove its open log {}",
 }
+_ERRORS: dict[Kind, int] = {
+    "socket": errno.ECONNREFUSED,
+    "abstract": errno.ECONNREFUSED,
+    "tcp": errno.ECONNREFUSED,
+    "udp": errno.ECONNREFUSED,
+    "pipe": errno.EACCES,
+    "lock": errno.ENOLCK,
+    "watch": errno.ENOSPC,
+    "keys": errno.EACCES,
+    "memory": errno.EACCES,
+    "open log": errno.EBUSY,
+    "memory lock": 0,  # HDF5 locks each file that it writes, also in a job with a GPU
+    "mapping": 0,  # home ends the job if two machines change the same bytes
+    "append": 0,  # most logs have one writer
+}
+"""With what each kind of call fails if the job cannot return.  All can happen on any machine."""
 
 
 class HomeNeed(msgspec.Struct, frozen=True):
@@ -35,9 +57,9 @@ class HomeNeed(msgspec.Struct, frozen=True):
         return self.kind in ("abstract", "tcp", "udp")
 
     @property
-    def may_stay(self) -> bool:
-        """Whether the call is made on the node if the job cannot return."""
-        return self.kind in ("mapping", "memory lock")
+    def error(self) -> int:
+        """With what the call fails if the job cannot return; 0 if it is then made on the node."""
+        return _ERRORS[self.kind]
 
     @property
     def words(self) -> str:

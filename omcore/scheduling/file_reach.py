@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from typing import NamedTuple
 
 import msgspec
@@ -12,11 +11,9 @@ import msgspec
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.files.places import survey
-from omcore.files.places.table import TEMPORARY
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.shared_disks import Placement, SharedDisks
-from omcore.types import BY_PLACES, Account, Actor, Check, Files, JobId, NodeId, replace
-from omcore.types.places import is_within
+from omcore.types import Account, Actor, Check, Files, JobId, NodeId
 
 HOLDS_S, FAILED_HOLDS_S = 60.0, 5.0
 PATIENCE_S = 5.0  # a start asks again, so a slow node need not hold up a submission
@@ -30,7 +27,6 @@ class Where(NamedTuple):
     files: Files
     actor: Actor | None = None
     account: Account | None = None
-    starts: bool = False  # else it moves
 
 
 class _Known(msgspec.Struct):
@@ -39,8 +35,8 @@ class _Known(msgspec.Struct):
     asking: asyncio.Task[None] | None = None
 
 
-def _key(node: NodeId, where: Where) -> tuple[NodeId, str, Actor | None, bool]:
-    return node, where.directory, where.actor, where.starts
+def _key(node: NodeId, where: Where) -> tuple[NodeId, str, Actor | None]:
+    return node, where.directory, where.actor
 
 
 class FileReach:
@@ -48,7 +44,7 @@ class FileReach:
 
     def __init__(self, jobs: Jobs, disks: SharedDisks) -> None:
         self._jobs, self._context, self._disks = jobs, jobs.context, disks
-        self._known: dict[tuple[NodeId, str, Actor | None, bool], _Known] = {}
+        self._known: dict[tuple[NodeId, str, Actor | None], _Known] = {}
 
     def doubtful(self) -> list[NodeId]:
         """Return the nodes that may not get files from here.  One that can show a live /tmp has FUSE."""
@@ -75,7 +71,7 @@ class FileReach:
         """Return the nodes that cannot give the job its files, each with the reason."""
         if closed := {node: no for node in self._context.others() if (no := self._disks.why_closed(node))}:
             return closed
-        if where.files not in BY_PLACES:
+        if where.files != "auto":
             return {}
         known = {node: self._renewed(node, where) for node in self.doubtful()}
         if asking := [one.asking for one in known.values() if one.asking]:
@@ -107,11 +103,7 @@ class FileReach:
         try:
             with contextlib.suppress(OmError):
                 owner = self._jobs.permissions.as_user(where.account)
-                directory, uid = where.directory, where.account.uid if where.account else os.geteuid()
-                if not where.starts and is_within(directory, *TEMPORARY):  # that goes along with a move
-                    directory = survey.home_directory(uid)
-                work = await owner.do(survey.work_of, survey.Command(directory))
-                work = replace(work, starts=where.starts, kept=TEMPORARY if where.starts else ())
+                work = await owner.do(survey.work_of, survey.Command(where.directory))
                 known.placement = await self._disks.place(node, work, where.actor, where.account)
                 known.until = self._context.now() + (FAILED_HOLDS_S if known.placement.refusal else HOLDS_S)
         finally:

@@ -20,6 +20,7 @@ from omcore.shim.starting import vfork
 from omcore.shim.starting.steps import OPTIONAL, StartStep, StartSteps, likely_path, paths_of
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter
+from omcore.shim.trapped.notifying_trap import NotifyingTrap
 
 CRIU_ENVIRONMENT = {
     "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -59,10 +60,18 @@ class Starter:
         # A child of a vfork has the shim's peak of memory as its own.  Only tasks gain enough to accept that.
         self._vfork = vfork.Vfork() if vfork.IS_POSSIBLE and (run.batch or run.task) else None
 
-    def start(self, run: JobStart, relay: Relay, stopped: bool = False, trap: bytes = b"") -> tuple[int, int, str, str]:
+    def start(
+        self,
+        run: JobStart,
+        relay: Relay,
+        stopped: bool = False,
+        trap: bytes = b"",
+        notices: NotifyingTrap | None = None,
+    ) -> tuple[int, int, str, str]:
         """Start the root; returns (pid, 0, "", "") or (0, errno, step, subject) with no process left behind.
 
-        With `stopped`, the program is stopped by SIGSTOP before its first instruction.  It has the filter `trap`.
+        With `stopped`, the program is stopped by SIGSTOP before its first instruction.  It has the filter `trap`,
+        or that of `notices`.
         """
         for one in run.descriptors:
             if one.kind in ("in", "out") and one.number not in relay.redirections.named.fds:
@@ -72,6 +81,12 @@ class Starter:
         except OSError as error:
             return 0, error.errno or 0, "script", str(error.filename or "")
         steps = self._steps.of(run, relay)
+        if notices is None:
+            return self._take(steps, run, stopped, trap)
+        with notices.first_step() as first:
+            return self._take([first, *steps], run, stopped, trap)
+
+    def _take(self, steps: list[StartStep], run: JobStart, stopped: bool, trap: bytes) -> tuple[int, int, str, str]:
         last = [StartStep("setup", "", [call_filter.call_that_sets(trap)])] if trap else []  # it may trap any other
         if self._vfork and not (stopped and _SIGTRAP in run.blocked):
             words, variables = [*map(os.fsencode, run.command)], [*map(b"=".join, run.environment.items())]

@@ -36,7 +36,10 @@ class HomeRoot:
         """Call it before the pod's masks hide the view's socket."""
         codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
         self._criu, self._grant = home.criu, home.grant
-        self._at_home, self._on_node = home.at_home or ["/", *OF_HOME], home.on_node or _OWN
+        is_whole = not (home.at_home or home.on_node)
+        self._at_home = ["/", *OF_HOME] if is_whole else home.at_home
+        self._on_node = home.on_node or _OWN
+        self.cached_twice, self.direct_appends = home.cached_twice, home.direct_appends
         self._passages = list(home.passages)
         self.names = home.names
         self._attach = view_calls.Attach(self._grant, home.independent, home.mounts, bool(home.in_memory))
@@ -123,6 +126,19 @@ class HomeRoot:
             return view_calls.ask(self.view, view_calls.AskOwnFile(self._grant, device, inode), _ANSWER_S)[0].is_own
         except OSError:
             return False  # at home, the mapping is right in any case
+
+    def request_file(self, path: str) -> int:
+        """Ask for a mount of one of home's files.  Returns the connection for `receive_file`; raises OSError."""
+        return view_calls.begin(self.view, view_calls.MountFile(self._grant, os.fsencode(path)), [])
+
+    def receive_file(self, connection: int) -> int:
+        """Return the mount that a readable connection brings, and close that; raises OSError."""
+        try:
+            reply, mounts = view_calls.receive(connection, _ANSWER_S)
+        finally:
+            os.close(connection)
+        view_calls.reply_of(reply)
+        return mounts[0]
 
     def wanted_keys(self) -> str:
         """Return where the keys are for which the view has stopped the job last; raises OSError."""

@@ -13,11 +13,11 @@ from omcore.capture import failures, pod_processes
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.host.linux.call_trap import RESTART, TrappedCall
-from omcore.shim.trapped import call_filter, file_calls, table
-from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS, X86, TrappedThread
+from omcore.shim.trapped import access_lists, call_filter, file_calls, table
+from omcore.shim.trapped.caller import HELD, IS_POSTPONED, RUNS, WAITS, X86, TrappedThread
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.deputy_files import DeputyFiles
-from omcore.shim.trapped.home_calls import HELD, HomeCalls
+from omcore.shim.trapped.home_calls import HomeCalls
 from omcore.shim.trapped.seeks import Seeks
 from omcore.shim.trapped.waiting_calls import NotifiedCall, StoppedCall
 from omcore.shim.undo_log.recorder import Recorder
@@ -57,7 +57,7 @@ class JobCalls:
     def trap_away(self, pids: list[int], home: HomeCalls, seeks: Seeks | None) -> None:
         """Give stopped processes the filter of a job that is away from home.  They must be traced from then on."""
         self._home, self._seeks, self._has_own_filter = home, seeks, False
-        self._rows = call_filter.joined(home.rules.rows(), table.ABOUT_TRAPS, seeks.rows() if seeks else {})
+        self._rows = call_filter.joined(home.rows(), table.ABOUT_TRAPS, seeks.rows() if seeks else {})
         home.has_job = True
         self.note_filters()
         code, self._for_next_task = call_filter.for_only(seccomp.TRACE, self._rows), b""
@@ -92,7 +92,7 @@ class JobCalls:
     def forget(self) -> None:
         """Undo all for a copy that never ran."""
         if self._seeks:
-            self._seeks.close()
+            self._seeks.remove_note()
         if self._rows:
             os.unlink(pod_processes.FILTERS_NOTE)
         if self.is_set:
@@ -200,7 +200,11 @@ class JobCalls:
             return False
         if self._takes_seek(call):
             return True
-        error = self._home.error_for(call.pid, self._home.rules.need(caller)) if self._home else 0
+        if (result := access_lists.result_of(caller)) is not None:
+            call.answer(result)
+            call.finish()
+            return True
+        error = self._home.error_of(caller) if self._home else 0
         if error == HELD:
             if not self._postpone(call):  # a debugger traces its thread
                 self._behind.append(call)

@@ -207,10 +207,10 @@ class Loop:
             return lambda: job.family.hear(job.root), None
         if job.tracer.trap and fd == job.tracer.trap.ready.fileno():
             return job.tracer.serve, job.abort_for
-        if (seeks := pod.recording.seeks) and fd == seeks.ready.fileno():
+        if (notices := pod.recording.notices) and fd == notices.ready.fileno():
             if job.phase == "ended":
-                return seeks.let_pass, None
-            return lambda: seeks.serve() if job.phase == "running" else None, None
+                return notices.serve_daemons, None
+            return lambda: notices.serve() if job.phase == "running" else None, None
         if fd in pod.parts.holds.lines:
             return lambda: pod.parts.holds.serve(fd), None
         if fd == rounds.fd and job.phase == "running":
@@ -271,8 +271,9 @@ class Loop:
         wanted |= dict.fromkeys(pod.parts.holds.lines, select.POLLIN)
         if job.tracer.trap:
             wanted[job.tracer.trap.ready.fileno()] = select.POLLIN
-        if (seeks := pod.recording.seeks) and (job.phase == "ended" or (job.phase == "running" and seeks.takes_calls)):
-            wanted[seeks.ready.fileno()] = select.POLLIN
+        notices = pod.recording.notices
+        if notices and (job.phase == "ended" or (job.phase == "running" and notices.takes_calls)):
+            wanted[notices.ready.fileno()] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
             wanted[pod.dumper.rounds.fd] = select.POLLIN
         if pod.files.watch.fd >= 0 and pod.files.watching:

@@ -41,7 +41,7 @@ class SavedCopies(msgspec.Struct, frozen=True):
 
 
 class HomeSpec(msgspec.Struct, kw_only=True):
-    """How a pod mounts its home's files.  The fields from `at_home` to `passages` are those of a `types.PlaceTable`."""
+    """How a pod mounts its home's files.  The fields from `at_home` to `direct_appends` are a `types.PlaceTable`."""
 
     view: str  # the socket of the node's view
     grant: str
@@ -53,6 +53,8 @@ class HomeSpec(msgspec.Struct, kw_only=True):
     independent: bool
     mounts: str
     passages: Sequence[str]
+    cached_twice: Sequence[str] = ()
+    direct_appends: Sequence[str] = ()
     in_memory: Sequence[tuple[bytes, bool]] = ()  # the names in home's /dev/shm, and whether each is a directory
     time_zone: tuple[str, bytes] | None = None  # home's name and rules, if the pod's /etc has others
 
@@ -140,6 +142,8 @@ class StartRedirections(msgspec.Struct, frozen=True):
     own_input: StartInput | None = None
     named: Sequence[StartNamedFile] = ()
     lockable: Sequence[int] = ()
+    shared: Sequence[int] = ()
+    shared_at: bytes = b""
 
 
 class JobStart(msgspec.Struct, frozen=True, kw_only=True):
@@ -220,30 +224,19 @@ class CriuCall(ImagesCall):
     timeout: int
 
 
-class Selection(msgspec.Struct, frozen=True):
-    """Selects the temporary files that move with a job.  Running shims read `older` from the call itself."""
+class Scratch(msgspec.Struct, frozen=True):
+    """Selects the temporary files that move with a job: see `omcore/capture/temp_files/places.py`."""
 
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
     others: tuple[str, ...] = ()  # paths there that other programs use
 
 
-class Scratch(Selection, frozen=True):
-    """All that decides which temporary files move with a job: see `omcore/capture/temp_files/places.py`."""
-
-    older: tuple[str, ...] = ()  # trees that go along whatever their age
-
-    def selection(self) -> Selection:
-        """Return it without the older trees."""
-        return Selection(self.elsewhere, self.since, self.others)
-
-
 class DumpCall(CriuCall):
     """Save the job, and leave it frozen."""
 
     tcp: str = ""
-    scratch: Selection | None = None
-    older: tuple[str, ...] = ()  # as in `Scratch`
+    scratch: Scratch | None = None
     ahead: bool = False
     streamed: bool = False
     verify: bool = False
@@ -309,7 +302,7 @@ class SavePartCall(CriuCall):
     """Have the process of `PartCall` save the part.  `tty` to `in_turns` are those of `control.part.Streams`."""
 
     first: int
-    scratch: Selection
+    scratch: Scratch
     wrappers: bytes
     patience: int
     tty: list[int]

@@ -91,6 +91,7 @@ class Relay:
         self.close_job_ends()
         self.channels.close()
         self.redirections.named.close()
+        self.redirections.close_shared_outputs()
         for stream in self.streams.values():
             stream.close()
             if stream.spool is not None:

@@ -27,6 +27,8 @@ NOTICED_ERROR = errno.ERESTART
 """How a view ends a call for `trapped/noticed_calls.py`."""
 NOTICE = struct.Struct("3i12x8sQ")
 """The siginfo that it sends then: `NOTICE_MARK`, and the number of the call's tripwire, or `ABOUT_KEYS`, or 0."""
+ACL_PREFIX = "system.omview."
+"""Before the name of an ACL, which the kernel would not pass to the view: see `trapped/access_lists.py`."""
 ABOUT_KEYS = 1  # no tripwire has this number
 NOTICE_MARK = (19, 0, -1, b"omview\0\0")  # SIGSTOP, no error, SI_QUEUE and a value; the kernel rewrites the sender
 
@@ -90,6 +92,13 @@ class AskOwnFile(msgspec.Struct, frozen=True, tag=True):
     inode: int
 
 
+class MountFile(msgspec.Struct, frozen=True, tag=True):
+    """Asks for a mount of one file of a network disk, as the disk's server has it now."""
+
+    grant: str
+    path: bytes  # absolute, and without symbolic links
+
+
 class Prefetch(msgspec.Struct, frozen=True, tag=True):
     """Brings these files into the cache.  The paths are absolute and pass no symbolic link."""
 
@@ -119,7 +128,10 @@ class Abandon(msgspec.Struct, frozen=True, tag=True):
     grant: str
 
 
-ViewCall = Admit | Attach | Begin | Barrier | AskStanding | AskOwnFile | Prefetch | OfferLocks | SettleLocks | Abandon
+ViewCall = (
+    Admit | Attach | Begin | Barrier | AskStanding | AskOwnFile | MountFile | Prefetch | OfferLocks | SettleLocks
+    | Abandon
+)  # fmt: skip
 
 
 class HeldLock(msgspec.Struct, frozen=True):
@@ -214,11 +226,21 @@ def _exactly(fd: int, size: int, within_s: float | None) -> bytes:
     return data
 
 
-def exchange(socket: int, call: object, within_s: float | None, passed: list[int]) -> tuple[bytes, list[int]]:
-    """Make one call on the unix socket of which `socket` is an O_PATH descriptor; raises OSError."""
+def begin(socket: int, call: object, passed: list[int]) -> int:
+    """Send a call to a unix socket, of which `socket` is an O_PATH descriptor, and return the connection."""
     fd = syscalls.connect_to(f"/proc/self/fd/{socket}")
     try:
         send(fd, call, passed)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
+
+
+def exchange(socket: int, call: object, within_s: float | None, passed: list[int]) -> tuple[bytes, list[int]]:
+    """Make one call, and return its answer; raises OSError."""
+    fd = begin(socket, call, passed)
+    try:
         return receive(fd, within_s)
     finally:
         os.close(fd)

@@ -24,7 +24,7 @@ from omcore.types.balance import (
 from omcore.types.changed_copy import replace
 from omcore.types.checkpoints import CheckpointPolicy, CheckpointView, Protection, Restart, RestorePlan
 from omcore.types.cluster import ClusterView
-from omcore.types.ids import BY_PLACES, FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
+from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
 from omcore.types.jobs import (
     SHARE_MEMORY,
     Choice,
@@ -119,7 +119,6 @@ __all__ = [
     "Drop",
     "Dropped",
     "EventView",
-    "BY_PLACES",
     "FILES",
     "Files",
     "Forecast",

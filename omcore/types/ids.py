@@ -14,16 +14,19 @@ JobId = NewType("JobId", str)
 
 Direction = Literal["in", "out", "err", "tty"]
 
-BY_PLACES = ("auto", "ship")
-"""The values of `Files` with which a job gets a table of places on each node."""
 Files = Literal["auto", "check", "ship", "home"]
 """How a job gets its files on another node.
 
-"auto" uses home's, except on disks that the node shares.  "check" uses the node's, and compares them.  "ship" is
-"auto" with home's system, and fetches the job's open files before a move.  "home" uses only home's.
+"auto" uses home's, except on disks that the node shares.  "check" uses the node's, and compares them.  "home" uses
+only home's, and "ship" is another name for that.
 """
 
 FILES: tuple[Files, ...] = get_args(Files)
+
+
+def policy_of(files: Files) -> Files:
+    """Return the name by which the engine knows a choice of files."""
+    return "home" if files == "ship" else files
 
 
 class Actor(msgspec.Struct, frozen=True):

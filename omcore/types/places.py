@@ -7,7 +7,8 @@ from typing import Annotated
 import msgspec
 
 MOST_PLACES, MOST_PASSAGES = 1200, 100
-PlacePath = Annotated[str, msgspec.Meta(max_length=1000)]
+LONGEST_PLACE = 1000
+PlacePath = Annotated[str, msgspec.Meta(max_length=LONGEST_PLACE)]
 
 
 def is_within(path: str, *directories: str) -> bool:
@@ -28,6 +29,9 @@ class PlaceTable(msgspec.Struct, frozen=True):
     passages: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PASSAGES)] = ()
     """Directories of home's of which the pod has a copy: see `omcore.files.places.passages`."""
     shares: bool = False  # one of the node's places is on a disk that is proven to be home's too
+    cached_twice: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PLACES)] = ()
+    """The shared disks of which the node has a cache of its own: see `omcore.shim.trapped.appends`."""
+    direct_appends: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PLACES)] = ()  # the exceptions there
 
     @property
     def is_whole(self) -> bool:
@@ -44,6 +48,10 @@ class PlaceTable(msgspec.Struct, frozen=True):
         parts = path.split("/")
         heads = ("/".join(parts[:count]) or "/" for count in range(1, len(parts) + 1))
         return any(self.is_at_home(head) and head not in self.passages for head in heads)
+
+    def appends_through_home(self, path: str) -> bool:
+        """Return whether a file of a shared disk is served by home once the job appends to it."""
+        return is_within(path, *self.cached_twice) and not is_within(path, *self.direct_appends)
 
     def is_at_home(self, path: str) -> bool:
         """Return whether a path without symbolic links is one of home's files."""

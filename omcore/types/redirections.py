@@ -11,7 +11,7 @@ from omcore.types.input_mark import ByteCount
 LONGEST_INPUT = 128 << 10
 """What a request can carry of a job's input."""
 
-_Path = Annotated[str, msgspec.Meta(max_length=4096, pattern=r"\A[^\x00]*\Z")]
+FilePath = Annotated[str, msgspec.Meta(max_length=4096, pattern=r"\A[^\x00]*\Z")]
 _Small = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
 
 
@@ -22,7 +22,7 @@ class RedirectedFile(msgspec.Struct, frozen=True):
     position: ByteCount
     size: ByteCount
     appends: bool = False
-    path: _Path = ""  # of an output that has a name
+    path: FilePath = ""  # of an output that has a name
     inode: int = 0
     is_near: bool = False  # it is on the disk of the job's directory
 
@@ -31,7 +31,7 @@ class NamedFile(msgspec.Struct, frozen=True):
     """A regular file of the caller that the job's node opens itself, if `path` has this inode and change time there."""
 
     number: _Small
-    path: _Path
+    path: FilePath
     flags: _Small  # of open(2)
     position: ByteCount
     inode: int
@@ -46,7 +46,7 @@ class OwnInput(msgspec.Struct, frozen=True):
     If `path` no longer has the `fingerprint`, the job gets `data` in its place, or without a copy does not start.
     """
 
-    path: _Path = ""
+    path: FilePath = ""
     offset: ByteCount = 0
     data: Annotated[bytes, msgspec.Meta(max_length=LONGEST_INPUT)] = b""
     fingerprint: Annotated[str, msgspec.Meta(max_length=64)] = ""  # "" for any
@@ -64,19 +64,17 @@ class Redirections(msgspec.Struct, frozen=True):
     lockable: Annotated[
         tuple[_Small, ...], msgspec.Meta(max_length=64)
     ] = ()  # regular files above 2 that the caller locks
+    shared: Annotated[tuple[_Small, ...], msgspec.Meta(max_length=2)] = ()  # outputs that a job at home takes over
+    shared_at: Annotated[bytes, msgspec.Meta(max_length=64)] = b""  # from this abstract socket
 
-    def given_output(self, number: int) -> str:
+    def given_output(self, number: int, at_home: bool) -> str:
         """Return the path of the file that the job is to have itself as descriptor 1 or 2, or ""."""
         wanted = 1 if self.joined else number
+        if at_home and wanted in self.shared:
+            return next((one.path for one in self.files if one.number == wanted), "")
         return next((one.path for one in self.named if one.number == wanted), "")
 
     def with_appends_forwarded(self) -> Redirections:
         """Return these for a node that gets no file from home.  Two machines that append overwrite each other."""
         appending = {one.number for one in self.files if one.number and one.appends}
         return msgspec.structs.replace(self, named=tuple(one for one in self.named if one.number not in appending))
-
-    @property
-    def appended(self) -> tuple[str, ...]:
-        """The directories of the outputs that the job is to append to itself."""
-        paths = (self.given_output(one.number) for one in self.files if one.number and one.appends)
-        return tuple(path.rpartition("/")[0] or "/" for path in paths if path)

@@ -29,7 +29,7 @@ EXAMPLES = {
     "sessions": ("", "--json"),
     "alerts": ("", "'load>4 for 60s -> notify, migrate best'"),
     "metrics": ("", "--node birch --jobs"),
-    "migrate": ("sim birch", "4711 birch", "sim home", "sim best --dry-run", "sim birch --files ship", "--cancel sim"),
+    "migrate": ("sim birch", "4711 birch", "sim home", "sim best --dry-run", "sim birch --files home", "--cancel sim"),
     "can-move": ("sim", "sim --to birch", "--name ffmpeg"),
     "lock": ("sim",),
     "unlock": ("sim",),

@@ -69,7 +69,7 @@ Attempt = Callable[[Accepted], Awaitable[MoveResult]]
     "--files",
     type=click.Choice(FILES),
     help="On NODE, use home's files except on shared disks (auto), only home's (home), or NODE's own (check). "
-    "ship is like auto, but also uses home's system, and fetches open files first. Default: the job's setting.",
+    "ship is the same as home. Default: the job's setting.",
 )
 @click.option("--limit", metavar="RATE", help="Limit the memory transfer to RATE bytes per second: 50M, 800K.")
 @click.option(

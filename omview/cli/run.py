@@ -9,7 +9,6 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Iterable
 from functools import partial
 
 import click
@@ -139,7 +138,7 @@ class _Run(ShortHelp):
     default="auto",
     show_default=True,
     help="On another node, use home's files except on shared disks (auto), only home's (home), or that node's own "
-    "(check). ship is like auto, but also uses home's system, and fetches open files first.",
+    "(check). ship is the same as home.",
 )
 @click.option(
     "--processor",
@@ -270,7 +269,7 @@ def run(
             _say(warning)
         rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines(), command)
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
-        _check_own_tmp(spec, lines)
+        _check_own_tmp(spec)
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
         if detach:
             asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
@@ -290,7 +289,7 @@ def run(
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not (no_tty or output)))
-    _check_own_tmp(spec, command)
+    _check_own_tmp(spec)
     passing = descriptors.plan(spec, fds)
     spec = with_named_files(_with_descriptors(spec, without_pipes(passing) if queue and detach else passing))
     release_reopened(spec)
@@ -314,9 +313,9 @@ def run(
     sys.exit(code)
 
 
-def _check_own_tmp(spec: RunSpec, words: Iterable[str]) -> None:
+def _check_own_tmp(spec: RunSpec) -> None:
     if inside_job():
-        copied_tmp.check_not_needed(spec.cwd, spec.env, words)
+        copied_tmp.check_directory(spec.cwd)
 
 
 def _start_hint(command: tuple[str, ...]) -> str:
@@ -371,21 +370,21 @@ def _ask_consent() -> None:
     net_consent.remember(view)
 
 
-async def _engine_for(spec: RunSpec) -> SocketClient:
-    client = await connect_or_start()
-    if not spec.on:
-        _say(held_back_by(client.peer_pid()))
-    return client
+def _limits_warning(client: SocketClient, spec: RunSpec) -> str:
+    return "" if spec.on else held_back_by(client.peer_pid())
 
 
 async def _run(spec: RunSpec, rest: Rest) -> int:
-    return await Attachment(connect, own=True, escape=False, rest=rest).run(await _engine_for(spec), spec)
+    client = await connect_or_start()
+    attachment = Attachment(connect, own=True, escape=False, rest=rest)
+    return await attachment.run(client, spec, _limits_warning(client, spec))
 
 
 async def _start(spec: RunSpec) -> requests.Attached:
     """Start a detached job, and print its id."""
     started = None
-    async with await _engine_for(spec) as client:
+    async with await connect_or_start() as client:
+        _say(_limits_warning(client, spec))
         async for item in client.run(spec):
             if isinstance(item, requests.Attached):
                 started = item

@@ -222,20 +222,20 @@ async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool,
             raise input_missing(saved.name, mark, hint)
     # A detached job gets nothing of our input.  So its own ends only if the user says that the rest is empty.
     request = replace(request, keep_input=not new_input or is_pipe() or bool(left_in_file()))
-    given = leave_to_saved_job(() if request.detach else saved.outputs)
+    job_outputs = leave_to_saved_job(() if request.detach else saved.outputs)
     try:
         saved = await client.resume_file(request)
     except OmError:
-        given.take_errors_back()
+        job_outputs.take_errors_back()
         raise
-    if given.has_errors and saved.note:
-        given.say_later(f"omview: {clean(saved.note, 2000)}\n".encode())
+    if job_outputs.has_errors and saved.note:
+        job_outputs.say_later(f"omview: {clean(saved.note, 2000)}\n".encode())
     _warn(saved.note)
     if request.detach:
         click.echo(saved.job)
         return 0
     attachment = Attachment(connect, own=True, escape=False, rest=rest)
-    attachment.keep_out_of(given)
+    attachment.keep_out_of(job_outputs)
     return await attachment.attach(client, attach_request(saved), mark, new_input)
 
 

@@ -10,10 +10,10 @@ from textual.binding import Binding, BindingType
 
 from omcore.types import (
     COPY_AHEAD,
-    FILES,
     NO_CHOICE,
     Check,
     ClusterView,
+    Files,
     Forecast,
     JobView,
     MoveChoice,
@@ -30,8 +30,9 @@ from omview.widgets.bars import gain_bar, level, nice_top
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 _FILE_CODES = frozenset(
-    "file_missing file_mode file_size file_build cwd_missing files_along home_files fuse_missing not_served".split()
+    "file_missing file_mode file_size file_build cwd_missing home_files fuse_missing not_served".split()
 )
+_NEXT_FILES: dict[Files, Files] = {"auto": "check", "check": "home", "home": "auto"}
 _TCP_CODES = frozenset({"tcp_established", "tcp_inside", "tcp_closes"})
 Offer = tuple[str, Callable[[], object]]
 """The label of another thing to move, and the callback that opens its dialog."""
@@ -143,7 +144,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if plan is None or self.ask is None or self.asking or what not in self._options(plan):
             return
         if what == "files":
-            self.choice = replace(self.choice, files=FILES[(FILES.index(plan.policy) + 1) % len(FILES)])
+            self.choice = replace(self.choice, files=_NEXT_FILES.get(plan.policy, "auto"))
         else:
             self.choice = replace(self.choice, tcp="refuse" if plan.tcp == "close" else "close")
         self.asking = True
@@ -173,7 +174,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.ask is None:
             return []
         codes = {check.code for target in plan.targets for check in target.checks} | {c.code for c in plan.checks}
-        kept = plan.policy != FILES[0], plan.tcp != "refuse"
+        kept = plan.policy != "auto", plan.tcp != "refuse"
         wanted = codes & _FILE_CODES, codes & _TCP_CODES
         chosen = self.choice.files is not None, bool(self.choice.tcp)
         found = zip(("files", "tcp"), kept, wanted, chosen, strict=True)

@@ -131,12 +131,14 @@ class Attachment:
 
     # -- lifecycle
 
-    async def run(self, client: SocketClient, spec: RunSpec) -> int:
+    async def run(self, client: SocketClient, spec: RunSpec, warning: str = "") -> int:
         """Start a job and stay attached; return its exit code, or minus its signal."""
         courier = Courier(spec.descriptors, self._connect, self._say)
         self._serve_descriptors = lambda item: courier.begin(client, item)
         if spec.redirections:
             self._redirected.begin(spec.redirections)
+        if warning:  # only now is it known whether the job would write over it
+            self._say(warning, routine=True)
         return await self._live(client, requests.Run(spec, first_end=self._rest is not None))
 
     def keep_out_of(self, outputs: GivenOutputs) -> None:
@@ -341,7 +343,7 @@ class Attachment:
             fd = 1 if fd is None else fd
             delivery = self._deliveries.open_for_terminal(fd) if name == "tty" else self._deliveries.open(name, fd)
             if file := self._redirected.outputs.get(name):
-                delivery.steps = Steps(file)
+                delivery.steps = Steps(file, self._redirected.is_shared(file.number))
             self._writers[name] = Writer(delivery, lambda size, error: self._wrote(name, size, error))
         return self._writers[name]
 

@@ -21,6 +21,7 @@ from omview.terminal.given_outputs import GivenOutputs
 from omview.terminal.input_feed import InputFeed
 from omview.terminal.named_files import Positions
 from omview.terminal.shared_input import SharedFile, SharedPipe
+from omview.terminal.shared_outputs import OutputOffer
 from omview.terminal.writer import Writer
 
 _STREAMS = {1: "out", 2: "err"}
@@ -105,6 +106,7 @@ class Redirected:
         self._is_own = self._job_asks = False
         self._positions = Positions(())
         self.given = GivenOutputs()
+        self._offer: OutputOffer | None = None
         self._lockable: set[int] = set()
         self._last_lock = (-1, 0)  # a call's number and errno, in case it is asked again
         self._is_undecided = False  # whether the job has its input file itself
@@ -117,13 +119,18 @@ class Redirected:
         self._is_own, files = True, {file.number: file for file in wanted.files}
         self.outputs = {name: files[fd] for fd, name in _STREAMS.items() if fd in files}
         self._positions, self._lockable = Positions(wanted.named), {*files, *wanted.lockable}
-        self.given = GivenOutputs((one.number for one in wanted.named), wanted.joined)
+        self.given = GivenOutputs((one.number for one in wanted.named), wanted.joined, wanted.shared)
+        self._offer = OutputOffer(wanted) if wanted.shared else None
         if file := files.get(0):
             self._input, self._size = SharedFile(file.position), max(0, file.size - file.position)
             self._is_undecided = any(one.number == 0 for one in wanted.named)
             self._feed.size = 0 if self._is_undecided else self._size
         elif wanted.shares_input:
             self._input = SharedPipe(self._changed.set)
+
+    def is_shared(self, number: int) -> bool:
+        """Return whether the job has taken this descriptor, and so knows the file's true position."""
+        return self._offer is not None and number in self._offer.taken
 
     def connected(self) -> None:
         """Offer the job's home to answer, if this command has the job's files, or provides its input again."""
@@ -197,7 +204,7 @@ class Redirected:
             return
         self._is_undecided = False
         if job_has_it:
-            self.close()
+            self._stop_reading()
             self._feed.eof = True
             self._feed.push()
         else:
@@ -225,7 +232,12 @@ class Redirected:
             self._take_until(self._input.start + self._feed.window.end)
 
     def close(self) -> None:
-        """Stop reading."""
+        """Stop reading, and offering descriptors."""
+        if self._offer:
+            self._offer.close()
+        self._stop_reading()
+
+    def _stop_reading(self) -> None:
         if self._reading:
             self._reading.cancel()
         if self._input:

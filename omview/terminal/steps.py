@@ -15,14 +15,15 @@ from omcore.types.redirections import RedirectedFile
 class Steps:
     """The steps of one file.  All are kept, because a restart may go back behind any.  The methods raise OSError."""
 
-    def __init__(self, file: RedirectedFile) -> None:
+    def __init__(self, file: RedirectedFile, is_shared: bool = False) -> None:
+        """`is_shared`: the job has had our descriptor, and so counts the bytes of the file as we do."""
         self._fd = file.number
         self._first = 0, file.size if file.appends else file.position, file.size
         self._steps = bytearray()
         self._done = 0  # bytes of `_steps`
         self._reached = 0  # of the stream
         self._end = file.size  # as the job's output so far has made it
-        self._shift: int | None = 0 if file.appends else None
+        self._shift: int | None = 0 if file.appends or is_shared else None
         self.has_moved = False
 
     @property

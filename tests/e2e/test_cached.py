@@ -141,9 +141,7 @@ def test_a_parent_sees_what_its_part_did(cached, place):
 
 @pytest.mark.parametrize("way", long_except(WAYS, "pipe", "output"))
 def test_a_message_between_a_job_and_its_part_comes_after_their_files(cached, place, way):
-    job = start(
-        cached, place, "env", "OMVIEW_TMP=live", "python3", "-S", shutil.copy(JOBS, cached.shared), "talks", way
-    )
+    job = start(cached, place, "python3", "-S", shutil.copy(JOBS, cached.shared), "talks", way)
     cached.migrate(f"job/{int(job.stdout.readline().split()[1])}", "node2")
     status, out, err = finish(job)
     assert (status, out, err) == (0, b"right\n", b""), err.decode()

@@ -168,9 +168,11 @@ def test_a_start_reads_and_appends_to_a_temporary_file_that_only_its_script_name
     assert site.sh(f"cat {place}/rows*; rm {place}/rows") == "one\ntwo\n"
 
 
-def test_work_that_names_a_file_in_home_s_memory_starts_only_there(site):
-    site.sh("echo one >/dev/shm/input")
-    assert "cannot see /dev/shm/input" in site.sh("! omview run --on node2 -- cat /dev/shm/input 2>&1")
+def test_work_that_reads_a_file_in_home_s_memory_returns_there(site):
+    site.sh("echo one >/dev/shm/input; cp /bin/uname /dev/shm/program")
+    assert site.sh("omview run --on node2 -- sh -c 'cat /dev/shm/input; uname -n'") == "one\nnode1\n"
+    assert "cannot see /dev/shm/program" in site.sh("! omview run --on node2 -- /dev/shm/program -n 2>&1")
+    site.sh("rm /dev/shm/program")
     assert site.sh("seq 6 | omview run --each - -- sh -c 'cat /dev/shm/input'; rm /dev/shm/input") == "one\n" * 6
 
 
@@ -236,10 +238,14 @@ def test_a_network_disk_is_proven_and_used_directly(site):
     assert not list(mounted.glob(".omview-proof-*"))
 
 
-def test_a_node_without_fuse_takes_only_work_in_a_shared_directory(site):
+def test_a_node_without_fuse_takes_only_work_that_is_to_have_its_files(site):
     site.sh("mount --bind /dev/fuse /dev/fuse; mount -o remount,bind,nodev /dev/fuse", "node3")
     try:
-        assert site.sh("omview run --on node3 -- echo fine", cwd=site.shared) == "fine\n"
+        site.waiting("needs-tmp", "true", "uname -n", cwd=site.shared)
+        for command in ("run --on node3 -- true", "migrate needs-tmp node3"):
+            said = " ".join(site.sh(f"! omview {command} 2>&1", cwd=site.shared).split())
+            assert ("may use the /tmp of node1" in said, 'own_paths = ["/tmp", "/var/tmp"]' in said) == (True, True)
+        assert site.finish("needs-tmp") == ["node1"]
         assert "--files check" in " ".join(site.sh("! omview run --on node3 -- true 2>&1").split())
         site.sh("omview run --on node3 --files check -- true")
     finally:

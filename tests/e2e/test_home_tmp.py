@@ -158,21 +158,25 @@ def test_a_job_that_leaves_a_drained_home_has_its_files_after_the_reboot(site, w
 
 
 OUTLIVES_NO_REBOOT = {
-    "deleted": ("exec 3>/tmp/gone; rm /tmp/gone", "it uses the deleted file /tmp/gone"),
-    "locked": ("exec 3>/tmp/held; flock 3", "it holds a lock on /tmp/held"),
+    "deleted": ("exec 3>/tmp/gone; rm /tmp/gone", "a file without a name in /tmp"),
+    "locked": ("exec 3>/tmp/held; flock 3", "/tmp/held"),
     "large": ("mkdir /tmp/many; seq -f /tmp/many/%g 20000 | xargs touch", "it may need /tmp/many"),
 }
 
 
 @pytest.mark.parametrize("case", long_except(list(OUTLIVES_NO_REBOOT), "deleted"))
-def test_a_job_that_a_reboot_would_lose_takes_a_copy_if_its_user_agrees(site, case):
+def test_a_job_that_a_reboot_would_lose_is_named_and_can_be_suspended(site, case):
     first, why = OUTLIVES_NO_REBOOT[case]
-    reader(site, case, first)
+    reader(site, case, f"{first}; cp /tmp/in/a /tmp/in/a.copy; rm /tmp/in/a")
     try:
         said = site.refusal("drain node1")
-        assert (why in said, "needs a copy of /tmp" in said, "safe to reboot" in said) == (True, True, False), said
-        assert "safe to reboot" in site.sh("omview drain node1 --yes")
-        reads_after_reboot(site, case, returns=case == "deleted")
+        assert (why in said, "drain node1 --suspend" in said, "safe to reboot" in said) == (True, True, False), said
+        assert "safe to reboot" in site.sh("omview drain node1 --suspend")
+        shut_down(site)
+        site.sh(BOOTS["on a disk"])
+        site.boot("node1")
+        site.sh(f"omview undrain node1; touch {case}.go; omview wait {case}")
+        assert site.sh(f"omview logs {case}; cat /tmp/tmp.*") == "older\nown\nown\n"
     finally:
         site.sh("omview undrain node1")
 

@@ -3,9 +3,11 @@
 Each test runs with the user's own engines, and with root's engines for all users.
 """
 
+import ast
 import json
 import os
 import shlex
+import struct
 import subprocess
 from contextlib import contextmanager
 
@@ -15,6 +17,7 @@ from omcore.common.engine_socket import IN_JOB
 from omcore.forwarding import fuse
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.lab.cluster import OMVIEW
+from tests.support.tiers import long_except
 from tests.support.userkit import OPEN_FUSE
 from tests.support.waiting import wait_for
 
@@ -157,3 +160,57 @@ def test_a_checkpoint_is_restored_with_the_groups_of_the_other_node(lab):
     wait_for(lambda: '"lost"' in lab.type("ana", "omview nodes --json"), 120)
     lab.type("ana", "omview restore --yes safe")
     assert lab.type("ana", "omview logs --follow safe").split() == OPENS["node1"]
+
+
+ACL = "system.posix_acl_access"
+NAMES_BEN = [(1, 6, -1), (2, 6, 4242), (4, 0, -1), (16, 6, -1), (32, 0, -1)]
+"""Its owner and one other user may read and write, and its group nothing, although its mode shows 660."""
+SHOWS = f"import os, struct, sys; print(list(struct.iter_unpack('<HHi', os.getxattr(sys.argv[1], {ACL!r})[4:])))"
+COPIES = {
+    "sed": "sed -i s/old/new/ file; mv file copy",
+    "cp": "cp -p file copy",
+    "Python": '/usr/bin/python3 -c \'import shutil; shutil.copy2("file", "copy")\'',
+}
+
+
+def copied_acl(lab, copies, run):
+    """Return the ACL of a copy that `run` makes with the script `job`, in home's /tmp."""
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in NAMES_BEN)
+    makes = f"import os; open('file', 'w').write('old'); os.setxattr('file', {ACL!r}, {acl!r})"
+    script = f"cd $(mktemp -d); /usr/bin/python3 -c {shlex.quote(makes)}; echo {shlex.quote(copies)} >job"
+    said = lab.type("ana", f"{script}; ( {run} ) >said 2>&1 || true; /usr/bin/python3 -c {shlex.quote(SHOWS)} copy")
+    return ast.literal_eval(said.splitlines()[-1])
+
+
+ON_X86 = pytest.mark.skipif(os.uname().machine != "x86_64", reason="calls are trapped on x86-64 only")
+WAITS = "until [ -e go ]; do sleep 0.05; done; . ./job"
+AT_HOME = {
+    "start": "omview run -- sh job",
+    "tasks": "printf 'true\\nsh job\\n' | omview run -j 1 --only node1 --each -",
+    "checkpoints": "omview run --checkpoint 1h -- sh job",
+    "seeks": "omview run --files check -- sh job <job",
+    "return": f"omview run -d --name back --on node2 -- sh -c '{WAITS}'\n"
+    "omview migrate back home; touch go; omview wait back",
+}
+
+
+@ON_X86
+@pytest.mark.parametrize(
+    ("tool", "way"),
+    [
+        ("sed", "start"),
+        *(pytest.param(tool, "start", marks=pytest.mark.long) for tool in ("cp", "Python")),
+        *(pytest.param("sed", way, marks=pytest.mark.long) for way in list(AT_HOME)[1:]),
+    ],
+)
+def test_at_home_a_copy_that_loses_its_acl_stays_closed_to_its_group(lab, tool, way):
+    assert copied_acl(lab, COPIES[tool], AT_HOME[way]) == [entry for entry in NAMES_BEN if entry[0] != 2]
+
+
+@ON_X86
+@pytest.mark.skipif(not fuse.may_mount(), reason="no /dev/fuse")
+@pytest.mark.parametrize("tool", long_except(COPIES, "sed"))
+def test_on_another_node_a_copy_of_one_of_home_s_files_keeps_its_acl(lab, tool):
+    for node in OPENS:
+        lab.type("root", OPEN_FUSE, node)
+    assert copied_acl(lab, COPIES[tool], "omview run --on node2 -- sh job") == NAMES_BEN

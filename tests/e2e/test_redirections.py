@@ -14,6 +14,7 @@ import pytest
 from tests.support.lab.all_users import shared_lab
 from tests.support.lab.cluster import OMVIEW, Screen, finish
 from tests.support.lab.making import lab_of_three
+from tests.support.tiers import long_except
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow]
@@ -202,6 +203,37 @@ def test_an_input_is_the_file_itself(cluster, place, name, where):
     compare(cluster, place, "" if where == "home" else "--on node2", OWN_INPUTS[name], before)
 
 
+ROWS = "import os; [os.write(1, b'$i' * 99 + bytes([10])) for _ in range(9999)]"
+SHARED_AT_HOME = {
+    "function": "mkdir -p d; f() { $run sh -c 'for i in $(seq 20); do echo $i; cat d/* | wc -l >>n; done'; }\n"
+    "rm -f n; f >d/log; cat n",
+    "siblings": f'for i in 1 2 3; do $run python3 -c "{ROWS}" & done >out; wait; sort out | uniq -c',
+    "mapped": "{ echo a; $run python3 -c 'import mmap; mmap.mmap(1, 0)[0] = 98'; } 1<>out; cat out",
+}
+
+
+@pytest.mark.parametrize("name", long_except(SHARED_AT_HOME, "function"))
+def test_at_home_a_job_has_the_descriptor_that_its_caller_shares(cluster, place, name):
+    compare(cluster, place, "", SHARED_AT_HOME[name])
+
+
+@seeks
+@pytest.mark.criu
+@pytest.mark.parametrize("step", ["migrate shares node2", pytest.param("save --keep-running shares file", marks=LONG)])
+def test_a_job_goes_on_in_a_shared_output_after_a_dump(cluster, place, step):
+    (place / "job.py").write_text(
+        "import os, time\n"
+        "header, copy = os.lseek(1, 0, os.SEEK_CUR), open('/dev/stderr', 'a')\n"
+        "os.write(1, b'rows: ?\\none\\n'); open('up', 'w')\n"
+        "while not os.path.exists('go'): time.sleep(0.05)\n"
+        "os.write(2, b'two\\n'); os.pwrite(1, b'2', header + 6)\n"
+    )
+    script = f"""cd {place}; {{ echo before; omview run --name shares -- python3 job.py; echo after; }} >out 2>&1 &
+        until [ -e up ]; do sleep 0.05; done; omview {step} >&2 && omview logs shares; touch go; wait; cat out"""
+    done = cluster.on("node1", "bash", "-c", script)
+    assert done.stdout == "before\nrows: ?\none\n" + "before\nrows: 2\none\ntwo\nafter\n", done.stderr
+
+
 def test_the_position_comes_back_from_a_job_that_ends_before_its_deputy_says_a_word(cluster, place):
     late = "from omview.terminal.redirections import Redirected as It; It.connected = lambda _: None"
     run = f"{sys.executable} -c '{late}; from omview.__main__ import main; main()' run --"
@@ -346,8 +378,8 @@ def test_a_job_that_waits_for_a_lock_on_its_output_moves_once_it_has_that(cluste
     job = "touch asks; flock 1; touch has; until [ -e go ]; do sleep 0.05; done; uname -n"
     with open(place / "out", "w") as out, open(place / "out") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
-        run = cluster.start("node1", "--name", "waits", "--", "sh", "-c", job, cwd=place, stdout=out)
-        wait_for(lambda: (place / "asks").exists() and not cluster.on("node1", "pgrep", "-x", "flock").returncode, 60)
+        run = cluster.start("node1", "--name", "waits", "--on", "node3", "--", "sh", "-c", job, cwd=place, stdout=out)
+        wait_for(lambda: (place / "asks").exists() and not cluster.on("node3", "pgrep", "-x", "flock").returncode, 60)
         refused = cluster.omview("node1", "migrate", "waits", "node2")
         assert "waits for a lock" in " ".join(refused.stderr.split())
         assert not (place / "has").exists()

@@ -47,10 +47,9 @@ def test_a_job_that_ends_elsewhere_leaves_its_results_at_home(cluster: Cluster) 
     cluster.on("node1", "sh", "-c", "echo home > /tmp/out-away")
     status, out, err = finish_with_a_line(job)
     assert (status, out) == (7, b"data\n")
-    assert b"/tmp/out-away is here too, and the job made its own: that one is /tmp/out-away.home now" in err
-    assert read(cluster, "node1", "away") == (
-        "==> log-away <==\nbegins\nends\n\n==> out-away <==\nresult\n\n==> out-away.home <==\nhome\n"
-    )
+    assert b"/tmp/out-away: another program has changed it meanwhile" in err
+    assert kept_in(err) == {"/tmp/out-away": "result\n"}
+    assert read(cluster, "node1", "away") == "==> log-away <==\nbegins\nends\n\n==> out-away <==\nhome\n"
     assert read(cluster, "node2", "away") == read(cluster, "node3", "away") == ""
     assert cluster.leftovers() == []
 
@@ -64,16 +63,14 @@ def test_a_job_that_began_elsewhere_leaves_its_results_at_home(cluster: Cluster)
 
 
 @pytest.mark.long
-def test_a_moved_job_starts_no_job_on_its_copy_of_tmp(cluster):
-    run = "omview run --"
-    script = (
-        f"d=$(mktemp -d); echo up; read; {run} cat $d/a; echo $?; cd $d; {run} true; echo $?; cd /; {run} echo /tmp"
-    )
-    sbatch = f"omview slurm install {cluster.shared}/slurm-copy >&2; {cluster.shared}/slurm-copy/sbatch --wrap $d/a"
-    job, _ = started(cluster, "driver", f"{script}; D=$d {run} true; echo $?; {sbatch}; echo $?; rmdir $d")
+def test_a_moved_job_starts_no_job_in_its_copy_of_tmp(cluster):
+    slurm = cluster.shared / "slurm-copy"
+    starts = f"omview run -- true; echo $?; {slurm}/sbatch --wrap true; echo $?"
+    script = f"d=$(mktemp -d); echo up; read; omview slurm install {slurm} >&2; cd $d; {starts}; cd /; rmdir $d"
+    job, _ = started(cluster, "driver", f"{script}; omview run -- echo fine")
     cluster.migrate("driver", "node2")
     status, out, err = finish_with_a_line(job)
-    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\n/tmp\n1\n1\n", 4)
+    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\nfine\n", 2)
 
 
 def test_a_job_that_works_in_dev_shm_starts_only_at_home(cluster):
@@ -204,10 +201,11 @@ def test_files_that_home_cannot_receive_are_kept_where_the_job_ended(cluster, no
 
 @pytest.mark.long
 def test_files_that_wait_are_shown_hold_up_a_drain_and_are_kept_after_kill(cluster):
-    """They are a part's, and the engine of the node where its parent runs is down."""
+    """They are a part's, which its open directory keeps from a live /tmp.  Its parent's engine is down."""
     go = cluster.shared / "go-waits"
-    script = f"(echo $BASHPID; until [ -e {go} ]; do sleep 0.1; done; echo result >/tmp/waits; exit 5); echo status $?"
-    job, pid = started(cluster, "waits", f"OMVIEW_TMP=copy exec bash -c '{script}'")
+    waits = f"until [ -e {go} ]; do sleep 0.1; done"
+    script = f"(exec 3</tmp; echo $BASHPID; {waits}; echo result >/tmp/waits; exit 5); echo status $?"
+    job, pid = started(cluster, "waits", script)
     part = f"waits/{pid}"
     cluster.migrate(part, "node2")
     cluster.migrate("waits", "node3")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import uuid
@@ -12,7 +13,7 @@ import pytest
 
 from tests.support.lab.cluster import SECONDS, Cluster, Screen, finish
 from tests.support.tiers import long_except
-from tests.support.waiting import until
+from tests.support.waiting import until, wait_for
 from tests.support.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
@@ -155,36 +156,43 @@ async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, patter
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("view", ["copy", pytest.param("live", marks=needs_forwarding)])
-async def test_a_sub_make_leaves_only_if_its_tokens_come_back(cluster: Cluster, place: Path, view: str) -> None:
-    job = start(cluster, place, f"OMVIEW_TMP={view} make -j4")
+@needs_forwarding
+async def test_a_sub_make_that_has_left_gives_its_tokens_back(cluster, place):
+    job = start(cluster, place, "make -j4")
     await child(place, "c")
-    make = cluster.on("node1", "pgrep", "-f", "^make -s b c").stdout.strip()
-    if view == "live":
-        cluster.migrate(make, "node2")
-    else:
-        assert "may hold tokens of make's jobserver" in cluster.omview("node1", "migrate", make, "node2").stderr
+    cluster.migrate(cluster.on("node1", "pgrep", "-f", "^make -s b c").stdout.strip(), "node2")
     (place / "go").touch()
     assert finish(job)[::2] == (0, b"")  # make complains if a token is missing
 
 
-@pytest.mark.long
-async def test_no_part_gets_a_copy_of_a_file_that_two_write(cluster: Cluster, place: Path) -> None:
-    job = start(cluster, place, "exec 5>>/tmp/both.$$; OMVIEW_TMP=copy ./work a; rm /tmp/both.$$")
-    assert "both have /tmp/both." in cluster.omview("node1", "migrate", await child(place, "a"), "node2").stderr
+def plain_part(cluster, place, in_part, in_job):
+    """Start a job whose part cannot be a worker, since it has a directory of /tmp open.  Both then do their work."""
+    waits = "until [ -e go ]; do sleep 0.05; done"
+    job = start(cluster, place, f"(exec 3</tmp; echo $BASHPID >part; {waits}; {in_part}) & {waits}; {in_job}; wait")
+    wait_for(lambda: (place / "part").exists() and (place / "part").read_text())
+    moved = cluster.omview("node1", "migrate", f"{place.name}/{(place / 'part').read_text().strip()}", "node2", "--yes")
+    assert "its calls are not trapped" in " ".join((moved.stdout + moved.stderr).split())
     (place / "go").touch()
-    assert finish(job)[::2] == (0, b"")
+    return finish(job)
+
+
+@needs_forwarding
+def test_a_part_that_is_no_worker_has_its_home_s_tmp(cluster, place):
+    in_part = "until flock -n /tmp/held true; do echo waits >/tmp/said; sleep 0.05; done; uname -n >>/tmp/both"
+    in_job = "until [ -s /tmp/said ]; do sleep 0.05; done; echo job >>/tmp/both; exec 9>&-"
+    cluster.on("node1", "sh", "-c", "rm -f /tmp/said /tmp/both")
+    in_part = f"until [ -e /tmp/locked ]; do sleep 0.05; done; {in_part}"
+    assert plain_part(cluster, place, in_part, f"exec 9>/tmp/held; flock 9; :>/tmp/locked; {in_job}")[0] == 0
+    assert cluster.on("node1", "cat", "/tmp/both").stdout == "job\nnode2\n"
 
 
 @pytest.mark.long
-async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cluster: Cluster, place: Path) -> None:
-    part = "OMVIEW_TMP=copy ./work a sh -c 'echo part >>/tmp/two'"
-    job = start(cluster, place, f"{part} & read; read; read; echo job >>/tmp/two; :>go; wait")
-    cluster.migrate(await child(place, "a"), "node2")
-    cluster.migrate(place.name, "node3")
-    assert b"that one is /tmp/two.home now" in job.communicate(b"\n", SECONDS)[1]
-    assert job.returncode == 1
-    assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
+def test_if_part_and_job_both_write_a_file_in_dev_shm_the_job_fails(cluster, place):
+    in_part = "until [ -e written ]; do sleep 0.05; done; echo part >/dev/shm/two"
+    status, _, err = plain_part(cluster, place, in_part, "echo job >/dev/shm/two; :>written")
+    kept = re.search(r"/\S*/omview-kept-\w+", err.decode())[0]
+    read = cluster.on("node1", "sh", "-c", f"cat /dev/shm/two {kept}/dev/shm/two; rm -r /dev/shm/two {kept}").stdout
+    assert (status, read) == (1, "job\npart\n")
 
 
 PARENTS = {

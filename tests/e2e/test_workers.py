@@ -97,9 +97,9 @@ IN_TMP = {
     "named pipe": f"mkfifo $d/pipe; ({CHILD}; echo good >$d/pipe) & {PARENT}; timeout 30 cat $d/pipe",
     "open file": f"""exec 3>$d/log; (exec 3<$d/log; {CHILD}; until grep . <&3; do :; done) &
         {PARENT}; echo good >&3; wait""",
-    "asked": f"""OMVIEW_TMP=live bash -c '{CHILD}; until [ -e renamed ]; do sleep 0.05; done; echo good' >$d/new &
+    "renamed": f"""bash -c '{CHILD}; until [ -e renamed ]; do sleep 0.05; done; echo good' >$d/new &
         {PARENT}; mv $d/new $d/out; touch renamed; wait; cat $d/out""",
-    "streams": f"""({PARENT}; echo good) | OMVIEW_TMP=live bash -c '{CHILD}; [ -p /dev/stdin ] && tail -n1' | cat""",
+    "streams": f"""({PARENT}; echo good) | bash -c '{CHILD}; [ -p /dev/stdin ] && tail -n1' | cat""",
 }
 
 

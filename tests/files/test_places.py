@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places import in_use, passages, proof, survey, witnesses
 from omcore.files.places.table import Work, is_proven, table_for
 from omcore.host.linux import procfs
@@ -137,7 +136,7 @@ def test_the_system_is_home_s_where_the_node_s_will_not_do(node, work, home_s):
 
 
 def test_with_a_shared_home_only_unproven_data_is_home_s_and_the_job_is_independent():
-    table = table_for(cluster(packages="other"), Work(ANN, starts=True))
+    table = table_for(cluster(packages="other"), Work(ANN))
     assert (table.at_home, table.on_node, table.independent) == (("/scratch",), ("/",), True)
 
 
@@ -152,24 +151,14 @@ def test_with_a_shared_home_a_missing_program_brings_home_s_system():
 
 
 def test_own_paths_of_either_machine_stay_the_node_s():
-    assert table_for(cluster(own_paths=("/scratch",)), Work(ANN)) is None
+    assert table_for(cluster(own_paths=("/scratch",)), Work(ANN)).at_home == ()
     found = begun(machine("a", own_paths=("/scratch/fast",)), machine("b"))
     assert at_home(found, Work(ANN), "/scratch/slow", "/scratch/fast/x") == ["/scratch/slow"]
     assert is_proven(found, "/scratch/fast/x")
 
 
-def test_tmp_is_home_s_only_for_a_job_that_starts_with_a_file_there_and_then_stays_so():
-    named = Work(ANN, named=("/tmp/kernel.json",))
-    assert not at_home(cluster(), named, "/tmp")
-    table = table_for(cluster(), replace(named, starts=True))
-    assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, False, False)
-    assert at_home(cluster(), Work(ANN, before=table), "/tmp")
-    assert at_home(cluster(), Work("/tmp/work", starts=True), "/tmp")
-
-
-@pytest.mark.parametrize("starts", [True, False])
-def test_a_job_keeps_home_s_tmp_and_needs_its_home_only_when_it_looks_there(starts):
-    table = table_for(cluster(), work := Work(ANN, starts=starts, kept=("/tmp", "/var/tmp")))
+def test_a_job_keeps_home_s_tmp_and_needs_its_home_only_when_it_looks_there():
+    table = table_for(cluster(), work := Work(ANN, kept=("/tmp", "/var/tmp")))
     assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, True, True)
     assert at_home(cluster(own_paths=("/tmp",)), work, "/tmp/x", "/var/tmp/x") == ["/var/tmp/x"]
 
@@ -190,24 +179,29 @@ def test_with_a_shared_home_a_disk_below_var_or_opt_is_still_home_s(point, on_no
     assert table_for(found, Work(ANN)).independent
 
 
-def test_a_lock_file_is_known_by_a_word_of_its_name():
-    locks = ["/tmp/my.lock", "/tmp/mylockfile", "/tmp/gpu0.lck", "/tmp/LOCK", "/tmp/lock_3"]
-    assert list(filter(is_lock_name, [*locks, "/tmp/block", "/tmp/clock.txt", "/tmp/x.lock/log"])) == locks
-
-
 def test_a_node_that_gets_nothing_from_home_is_not_given_an_output_to_append_to():
     files = RedirectedFile(1, 0, 0, appends=True), RedirectedFile(2, 0, 0)
     named = NamedFile(1, "/nfs/log", 0, 0, 7, 0), NamedFile(2, "/nfs/errors", 0, 0, 8, 0)
     wanted = Redirections(files=files, named=named)
-    assert (wanted.appended, wanted.with_appends_forwarded().named) == (("/nfs",), named[1:])
+    assert wanted.with_appends_forwarded().named == named[1:]
 
 
-def test_a_command_line_appends_through_home_unless_one_kernel_has_the_disk():
-    appended = in_use.appended_directories(("sh", "-c", "sim >out 2>>$LOGS/errors"), "/", ("LOGS=/proc/../nowhere",))
-    assert appended == ("/nowhere",)
-    work = Work(ANN, appended=(ANN,))
-    assert at_home(cluster(), work, ANN, "/usr") == [ANN]
-    assert not at_home(begun(machine("a", NFS), machine("a", NFS)), work, ANN)
+def test_only_an_appended_file_goes_through_home_and_not_if_one_kernel_has_the_disk():
+    work = Work(ANN, appended=(log := f"{ANN}/log",))
+    table = table_for(cluster(), work)
+    assert (table.appends_through_home(log), table.is_at_home(ANN), table.independent) == (True, False, False)
+    assert table_for(begun(machine("a", NFS), machine("a", NFS)), work) is None
+
+
+def test_appends_stay_direct_in_own_paths_and_to_an_output_that_the_start_has_emptied():
+    logs = f"{ANN}/out", f"{ANN}/fast/log"
+    table = table_for(cluster(own_paths=(f"{ANN}/fast",)), Work(ANN, appended=logs, own_outputs=logs[:1]))
+    assert (any(map(table.appends_through_home, logs)), table.independent) == (False, True)
+
+
+def test_a_node_that_cannot_trap_appends_gets_a_network_disk_through_home():
+    assert at_home(cluster(architecture="aarch64"), Work(ANN), ANN, "/usr") == [ANN]
+    assert not at_home(cluster(architecture="aarch64", own_paths=("/home",)), Work(ANN), ANN)
 
 
 @pytest.mark.parametrize(

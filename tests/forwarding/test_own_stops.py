@@ -9,7 +9,7 @@ from tests.forwarding.kit import plainly, python
 from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.waiting import until
-from tests.support.workers.kit import MARKS, job, pod_of
+from tests.support.workers.kit import MARKS, job, parts_leave_as, pod_of
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]
 
@@ -137,10 +137,11 @@ async def test_a_stranger_ends_the_stop_after_a_restart_of_home(root, ash, birch
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("tmp", ["copy", "live"])
-async def test_moves_neither_end_nor_repeat_the_stop(root, ash, birch, tmp):
+@pytest.mark.parametrize("kind", ["plain", "live"])
+async def test_moves_neither_end_nor_repeat_the_stop(root, ash, birch, kind, monkeypatch):
+    parts_leave_as(kind, monkeypatch)
     await meet(ash, birch)
-    async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(BLOCKS + START + WAITS)) as made:
+    async with job(ash, root, *python(BLOCKS + START + WAITS)) as made:
         part = await stopped_part(made)
         for one, node in (part, "ash"), (made.id, "birch"), (part, "birch"):
             await ash.client.migrate(one, node)

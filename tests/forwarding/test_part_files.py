@@ -9,7 +9,7 @@ from tests.support.engines.balancing import balanced
 from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.waiting import until
-from tests.support.workers.kit import MARKS, job
+from tests.support.workers.kit import MARKS, job, parts_leave_as
 
 pytestmark = [*MARKS, pytest.mark.shares_engines]
 
@@ -45,10 +45,11 @@ except BrokenPipeError:
 """
 
 
-@pytest.mark.parametrize("tmp", long_except(["live", "copy"], "live"))
-async def test_a_writer_that_writes_nothing_learns_that_the_input_is_closed(root, ash, birch, tmp):
+@pytest.mark.parametrize("kind", long_except(["live", "plain"], "live"))
+async def test_a_writer_that_writes_nothing_learns_that_the_input_is_closed(root, ash, birch, kind, monkeypatch):
+    parts_leave_as(kind, monkeypatch)
     await meet(ash, birch)
-    command = "env", f"OMVIEW_TMP={tmp}", *python(CLOSES)
+    command = python(CLOSES)
     async with job(ash, root, *command) as made:
         part = await made.send(*await made.workers(), "birch")
         await ash.client.migrate(part, "ash")  # the end of the old copy is no close
@@ -169,12 +170,12 @@ COPIES = {
 
 
 @pytest.mark.parametrize("case", long_except(COPIES, "a directory"))
-async def test_a_copy_of_tmp_is_named_and_keeps_the_balancer_away(root, ash, case):
+async def test_a_part_that_is_no_worker_is_named_and_keeps_the_balancer_away(root, ash, case):
     has, losses = COPIES[case]
     async with job(ash, root, *python(f"if os.fork(): os.wait()\nelse: {has}; leave()")) as made:
-        found, why = await judged(ash, made, "tmp_copied")
+        found, why = await judged(ash, made, "untrapped")
         assert found == losses
-        assert "a copy of" in why if case == "a directory" else not why
+        assert "not trapped" in why if case == "a directory" else not why
         assert await made.end() == (0, [])
 
 

@@ -76,13 +76,12 @@ async def test_a_child_with_all_of_its_pool_is_an_ordinary_part(root, ash, birch
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("switch", "fatal"), [("", False), ("OMVIEW_TMP=live", True), ("OMVIEW_TMP=copy", None)])
-async def test_without_fuse_a_copy_of_tmp_is_named(root, ash, birch, monkeypatch, switch, fatal):
+async def test_without_fuse_the_untrapped_calls_are_named(root, ash, birch, monkeypatch):
     await meet(ash, birch)
     monkeypatch.setattr("omcore.forwarding.fuse.DEVICE", str(root / "missing"))
     child = "echo worker $$; until [ -e stop ]; do :; done"
-    async with job(ash, root, "sh", "-c", f"{switch} sh -c '{child}' & wait") as made:
+    async with job(ash, root, "sh", "-c", f"sh -c '{child}' & wait") as made:
         plan = await ash.node.jobs.parting.plan(made.id, *await made.workers())
-        found = [(check.fatal, check.loss) for check in plan.checks if check.code == "tmp_copied"]
-        assert found == ([] if fatal is None else [(fatal, False)])
+        found = [(check.fatal, check.loss) for check in plan.checks if check.code == "untrapped"]
+        assert found == [(False, False)]
         assert await made.end() == (0, [])

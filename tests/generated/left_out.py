@@ -8,7 +8,7 @@ from tests.generated.program.table import OPERATIONS, Makes
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
 _TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
-_SETTINGS = {"copy": ("OMVIEW_TMP", "copy"), "live": ("OMVIEW_TMP", "live"), "sharing": ("OMVIEW_SHARE_MEMORY", "1")}
+_SETTINGS = {"sharing": ("OMVIEW_SHARE_MEMORY", "1")}
 _OF_WORKERS = (
     ("capacity", "EBADF"),
     ("pipe_size", "EBADF"),

@@ -329,8 +329,15 @@ class Job(Plain):
             self._try("move of a part", self.hosts.client.migrate(job, self._other(job, node)))
             return
         job = self._parts.get(max((one for one in self._parts if within(process, one)), default=""), self._id)
-        if result := self._try("part", self.hosts.client.move_part(job, pid, self._other(job, node))):
+        if "live" in self.options and not self._would_be_worker(job, pid):
+            return
+        files = "home" if "copy" in self.options else None  # such a part is no worker
+        if result := self._try("part", self.hosts.client.move_part(job, pid, self._other(job, node), files=files)):
             self._parts[process] = result.job
+
+    def _would_be_worker(self, job, pid):
+        plan = self._try("plan of a part", self.hosts.client.plan_part(job, pid))
+        return bool(plan) and all(check.code != "untrapped" for check in plan.checks)
 
     def _is_away(self):
         """Whether the job is, or could be moved, where a power failure spares `omview run` and this client."""

@@ -113,7 +113,7 @@ async def test_a_part_gets_the_answers_of_its_job(root, ash, birch, foreign, sce
     (foreign / "own").mkdir()
     (foreign / "own/precious").write_text("work")
     await meet(ash, birch)
-    command = "env", "OMVIEW_TMP=live", *python(SCENE), str(foreign), scene
+    command = *python(SCENE), str(foreign), scene
     async with job(ash, root, *command) as made:
         await made.send(*await made.workers(), "birch")
         status, said = await made.end(300)

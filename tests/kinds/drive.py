@@ -2,7 +2,7 @@
 
     python -m tests.kinds.drive ROOT SERVER
 
-Reads the name of a kind on each line, and where it finds its files ("check", "ship", "home"); answers with one line of
+Reads the name of a kind on each line, and where it finds its files ("check", "home"); answers with one line of
 JSON: an `Outcome`.
 """
 

@@ -167,9 +167,9 @@ def _far(results: Results) -> list[str]:
     here = distribution.release(Path("/"))
     words = f"From {here} to {results.there} and back, jobs of root; what the job needs and the other node lacks:"
     lines = ["", "## To another distribution", "", words, ""]
-    lines += ["| program | `--files check` | `--files ship` | `--files home` |", "|---|---|---|---|"]
+    lines += ["| program | `--files check` | `--files home` |", "|---|---|---|"]
     for name, found in results.far.items():
-        cells = [found[way].word if way in found else "not tried" for way in ("check", "ship", "home")]
+        cells = [found[way].word if way in found else "not tried" for way in ("check", "home")]
         lines.append(f"| {KINDS[name].about} | {' | '.join(cells)} |")
     return lines
 

@@ -17,7 +17,7 @@ from omcore.moves.driver.preflight import Preflight
 from tests.moves.restore_kit import after_each_restore
 from tests.support.engines.kit import meet
 from tests.support.waiting import until
-from tests.support.workers.kit import MARKS, again_in_a_moment, job
+from tests.support.workers.kit import MARKS, again_in_a_moment, job, parts_leave_as
 
 pytestmark = [*MARKS, pytest.mark.io]
 PROGRAM = """
@@ -52,8 +52,9 @@ async def start(root, ash, birch, cedar, monkeypatch):
     await meet(ash, birch, cedar)
 
     @asynccontextmanager
-    async def started(code="", tmp="live"):
-        async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", sys.executable, "-uc", PROGRAM, code) as made:
+    async def started(code="", kind="live"):
+        parts_leave_as(kind, monkeypatch)
+        async with job(ash, root, sys.executable, "-uc", PROGRAM, code) as made:
             (made.pid,) = await made.workers()
             made.original = tree(ash.node.jobs.copies[made.id].root_pid())[1]
             yield made
@@ -65,7 +66,7 @@ def is_held_whole(pid):
     return procfs.state(pid) == "t" and procfs.bytes_in(procfs.status(pid), "RssAnon") > 40 << 20
 
 
-@pytest.mark.parametrize("kind", [(), ("writes = os.close(writes)", "copy")], ids=["worker", "plain"])
+@pytest.mark.parametrize("kind", [(), ("writes = os.close(writes)", "plain")], ids=["worker", "plain"])
 async def test_it_survives_a_late_rollback_and_then_leaves_and_returns(start, ash, monkeypatch, kind):
     async with start(*kind) as made:
 

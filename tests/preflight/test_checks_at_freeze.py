@@ -27,6 +27,7 @@ from tests.support.freezekit import LATE, once_before_the_dump, waiting
 from tests.support.pods.kit import CRIU
 from tests.support.recoverykit import Job
 from tests.support.waiting import until
+from tests.support.workers.kit import parts_leave_as
 
 pytestmark = [
     pytest.mark.io,
@@ -230,7 +231,8 @@ def watches_before(monkeypatch, owner, method, pid, work):
 @pytest.mark.parametrize("by", ["you", "you without consent", "balancer"])
 async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
     await pair(ash, birch)
-    run = spec("sh", "-c", 'OMVIEW_TMP=copy "$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
+    parts_leave_as("plain", monkeypatch)
+    run = spec("sh", "-c", '"$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
     whole = await attached(ash.client.run(replace(run, cwd=str(work))))
     await until((work / "up").exists)
     child = tree(ash.node.jobs.jobs.copies[whole].root_pid())[1]

@@ -24,7 +24,7 @@ PRINTED = {line for line in PROMISED if line.startswith("printed ")}
 RETIRED = (
     *("AskMachine.shares", "BeginPart.workers", "CheckNeeds.lazy", "DeputyStates.wakes", "Examine.lazy"),
     *("ExaminePart.workers", "Launched.descriptors", "MachineTold.shared", "NeedsChecked.home_net"),
-    *("NeedsChecked.workers", "NodeInfo.knows", "TakeCheckpoint.changes"),
+    *("Launch.in_memory", "NeedsChecked.workers", "NodeInfo.knows", "TakeCheckpoint.changes"),
     *("front end Attached.descriptors", "front end Hello.knows"),
 )
 """Optional fields that nobody sends any more.  A receiver of the last release uses their defaults."""
@@ -43,6 +43,7 @@ def test_messages_have_gained_and_lost_only_optional_fields() -> None:
     released, today = set((HERE / f"messages-{LATEST}.txt").read_text("utf-8").splitlines()), messages.lines()
     retired = {line for line in released if line.partition(":")[0] in RETIRED and line.endswith("optional")}
     retired |= {line for line in released if line.startswith("Share.")}  # only `AskMachine.shares` held these
+    retired |= {line for line in released if "FetchFiles" in line}  # a move never joins two releases
     assert sorted(released - today) == sorted(retired)
     records = {line.partition(".")[0] for line in released}
     assert [line for line in today - released if line.partition(".")[0] in records and line.endswith("required")] == []

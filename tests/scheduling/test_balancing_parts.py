@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from omcore.decisions.facts import Candidate
-from omcore.forwarding import fuse
 from omcore.host.linux.proc import tree
 from omcore.host.sensors.busy_processes import Unit
 from omcore.protocol import requests
@@ -18,10 +17,10 @@ from omcore.types import replace
 from tests.support.engines.balancing import balanced
 from tests.support.engines.kit import Engine, attached, meet, spec
 from tests.support.waiting import until
+from tests.support.workers.kit import needs_forwarding
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow]
+pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, needs_forwarding]
 
-TMP = "OMVIEW_TMP=" + ("" if fuse.may_mount() else "copy")
 SCRIPT = """
 cd $1
 for status in 1 2 3 4; do
@@ -37,7 +36,7 @@ async def test_four_busy_children_of_a_script_use_three_nodes(
     monkeypatch.setattr(busy_processes, "LEAST_CPU_S", 0.3)  # on a busy machine a second of it takes long
     await meet(ash, birch, cedar)
     (root / "run.sh").write_text(SCRIPT)
-    stream = ash.client.run(spec("env", TMP, "bash", str(root / "run.sh"), str(root)))
+    stream = ash.client.run(spec("bash", str(root / "run.sh"), str(root)))
     job = await attached(stream)
     copy = ash.node.jobs.copies[job]
     await until(lambda: len(tree(copy.root_pid())) == 5)

@@ -230,11 +230,8 @@ class TempSelection:
     that other programs use, which stay behind with all their contents, however new.
     """
 
-    def __init__(
-        self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = (), older: Iterable[str] = ()
-    ) -> None:
-        """The trees `older` count as named, unless other programs use them."""
-        self.elsewhere, self._older = tuple(elsewhere), set(older)
+    def __init__(self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = ()) -> None:
+        self.elsewhere = tuple(elsewhere)
         self.since = since - COARSE_NS
         self._theirs: set[str] = set()
         others = [path for path in others if place_of(path) in self.elsewhere]  # a look at the rest may need home
@@ -264,7 +261,6 @@ class TempSelection:
         self.named = named_by(pids) if self.elsewhere else set()
         for path in tuple(self.named):
             self._follow(root, path)
-        self.named |= self._older - self._theirs
         self.named -= set(PLACES)
         for path in self.used | self.named | tmpdirs_of(pids):
             while place_of(path) not in ("", path):

@@ -1,8 +1,8 @@
 """Moves a job's temporary files with the job.
 
-At home, a job shares /tmp, /var/tmp and /dev/shm (the *places*) with everybody.  Nodes compare them by boot, device and
-inode.  Where they differ, a guest gets private ones, which are filled and verified before CRIU restores, and end with
-its pod.  When the job returns, or ends elsewhere, its files are merged back at home.
+At home, a job shares /tmp, /var/tmp and /dev/shm (the *places*) with everybody.  A guest gets a private /dev/shm, and
+the other two only if its user has asked for the node's own.  They are filled and verified before CRIU restores, and end
+with its pod.  When the job returns, or ends elsewhere, its files are put back at home.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from omcore.capture.temp_files import on_disk, run_places
 from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.home_search import PLACES, TempFile, TempSelection, is_private, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, boot_of, read, read_with_earlier, write_list
-from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.put_back import CHANGED_HERE, PutBack
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
 from omcore.host.linux import procfs, syscalls
 
@@ -76,7 +76,7 @@ class Scratch:
         """`boot` identifies that of this machine."""
         self.apart = apart
         self._boot, self._boot_of_home = boot, ""
-        self.conflict = ""  # of the last `load`, as in `Merge`
+        self.conflict = ""  # of the last `load`, as in `PutBack`
         self._history: History = {}
         self._earlier: History = {}  # only passed on, for the engine that resumes the job next
         self._groups: dict[str, int] = {}  # of files whose group the user lacks on this node, by path
@@ -115,7 +115,7 @@ class Scratch:
             os.close(fd)
 
     def _note(self, path: str, state: FileState | None, wanted: TempSelection) -> None:
-        """Record a version of a file that the home has, or will have even after a rollback, as a base for merging."""
+        """Record a version of a file that the home has, or will have even after a rollback, for `PutBack`."""
         if place_of(path) not in self.apart:
             self._history[path] = [state]
         elif place_of(path) not in wanted.elsewhere:
@@ -143,11 +143,14 @@ class Scratch:
             if problem := _lay_out(fd, own) or _compare(own):
                 raise problem
             shared = [place for place in PLACES if place not in self.apart]
-            merge = _merge(fd, entries, self._history, shared, rebooted=self._boot_of_home not in ("", self._boot))
-            for _, problem in merge.failed:
+            rebooted = self._boot_of_home not in ("", self._boot)
+            put_back = _put_back(fd, entries, self._history, shared, rebooted)
+            for _, problem in put_back.failed:
+                if problem.why == CHANGED_HERE:
+                    raise OSError(errno.EEXIST, f"another program has changed {problem.path}: rename that one first")
                 raise problem
-            self.conflict = merge.conflict
-            return merge.told
+            self.conflict = put_back.conflict
+            return put_back.told
         finally:
             os.close(fd)
 
@@ -193,33 +196,34 @@ def _compare(entries: list[TempFile]) -> Misplaced | None:
     return None
 
 
-def _merge(image: int, entries: list[TempFile], history: History, shared: Iterable[str], *, rebooted: bool) -> Merge:
-    merge = Merge(
+def _put_back(image: int, entries: list[TempFile], history: History, shared: Iterable[str], rebooted: bool) -> PutBack:
+    put_back = PutBack(
         image,
         [entry for entry in entries if place_of(entry.path) in shared],
         {path: seen for path, seen in history.items() if place_of(path) in shared},
         rebooted,
     )
-    merge.run()
-    return merge
+    put_back.run()
+    return put_back
 
 
 # -- after the job has ended
 
 
 def bring(images: int) -> tuple[list[str], str]:
-    """Put the files of a job that ended elsewhere into their places here; returns notices, and `Merge.conflict`.
+    """Put the files of a job that ended elsewhere into their places here; returns notices, and `PutBack.conflict`.
 
     Those that cannot be placed are kept in a new directory.  Raises OSError where even that fails, or ValueError.
     """
     fd = _open(images)
     try:
-        merge = _merge(fd, *read(fd), PLACES, rebooted=boot_of(fd) not in ("", procfs.boot_id()))
-        if not merge.failed:
-            return merge.told, merge.conflict
-        kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)
-        problems = dict.fromkeys(problem for _, problem in merge.failed)
-        return [f"{UNPLACED} {kept}", *(f"{one.path}: {one.why}" for one in problems), *merge.told], merge.conflict
+        put_back = _put_back(fd, *read(fd), PLACES, rebooted=boot_of(fd) not in ("", procfs.boot_id()))
+        if not put_back.failed:
+            return put_back.told, put_back.conflict
+        kept = _keep(fd, [entry for entry, _ in put_back.failed], KEEPING)
+        problems = dict.fromkeys(problem for _, problem in put_back.failed)
+        told = [f"{UNPLACED} {kept}", *(f"{one.path}: {one.why}" for one in problems), *put_back.told]
+        return told, put_back.conflict
     finally:
         os.close(fd)
 

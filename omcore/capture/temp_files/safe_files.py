@@ -210,10 +210,6 @@ class Spot:
             number += 1
             ending = f".{word}{number}"
 
-    def beside(self, name: str) -> str:
-        """Return the full path of the sibling `name`."""
-        return f"{os.path.dirname(self.path)}/{name}"
-
     def rename(self, old: str, new: str) -> None:
         """Rename within the directory; raises OSError."""
         os.rename(old, new, src_dir_fd=self.directory, dst_dir_fd=self.directory)

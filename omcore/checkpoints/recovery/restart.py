@@ -37,7 +37,7 @@ from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Kept, Manifest, Said, Serial
 from omcore.protocol.requests import Migrate, Restore
 from omcore.runtime.context import Context
-from omcore.types import BY_PLACES, Files, NodeId, PlaceTable, RestorePlan, replace
+from omcore.types import Files, NodeId, PlaceTable, RestorePlan, replace
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import SILENCE
 
@@ -103,7 +103,7 @@ class Restarter:
         if request.dry or (onward := wanted or self._better_than_home(job, request)) in (None, job.home.runner):
             return plan
         try:  # it gets files from its home, which has put them back and resumed it
-            files: Files = job.home.meta.files if job.home.meta.files in BY_PLACES else "home"
+            files: Files = "auto" if job.home.meta.files == "auto" else "home"
             move = Migrate(job.home.id, str(self._context.cluster.number(onward)), files=files)
             moved = await self._migrator.migrate(move, by="you" if wanted else "balancer")
         except OmError as error:
@@ -302,11 +302,11 @@ class Restarter:
         of them, and such a node comes last, if the job can do without them.
         """
         context, meta, files = self._context, job.home.meta, self._migrator.home_files
-        if meta.files not in BY_PLACES:
+        if meta.files != "auto":
             return dict.fromkeys(nodes)
         owner, account = files.owner(job.home)
         mover = Mover(unpack(manifest.needs, Needs), owner, account, meta.cwd, away=manifest.disk != context.me)
-        work = await asyncio.to_thread(work_of, mover)
+        work = await asyncio.to_thread(work_of, mover._replace(own_outputs=meta.own_outputs))
         first: dict[NodeId, PlaceTable | None] = {}
         last: dict[NodeId, PlaceTable | None] = {}
         for node in nodes:

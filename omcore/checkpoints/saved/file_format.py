@@ -28,6 +28,7 @@ from omcore.keys import vault
 from omcore.keys.private_files import sync_path
 from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, SavedView, replace
+from omcore.types.redirections import FilePath
 
 VERSION = 2
 """The file format version.  Version 1, which releases up to 0.2.0 wrote for a job without parts, is read alike."""
@@ -38,7 +39,6 @@ _PIECE = 256 << 10  # part of the format: see `checksum`
 _OLDER_COPY = "Use another copy of the file, if you have one."
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
-_Path = Annotated[str, msgspec.Meta(max_length=4096, pattern=r"\A[^\x00]*\Z")]
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -87,9 +87,8 @@ class Label(msgspec.Struct, frozen=True):
     images: tuple[Member, ...] = ()
     libraries: tuple[Member, ...] = ()
     parts: tuple[SavedPart, ...] = ()
-    output: _Path = ""  # these three: see `omcore.jobs.store.Meta`; only files that the job has open
-    errors: _Path = ""
-    appended: Annotated[tuple[_Path, ...], msgspec.Meta(max_length=2)] = ()
+    output: FilePath = ""  # these two: see `omcore.jobs.store.Meta`; only files that the job has open
+    errors: FilePath = ""
 
 
 def images_of(images: Path, part: int) -> Path:

@@ -125,7 +125,7 @@ class SavedJobs:
         jobs, label = self._jobs, unpacked.saved.label
         about = replace(checked_about(unpack(label.about, About)), noted=label.saved_at)
         meta = meta_of(job, about, checked(unpack(label.ties, NetworkOptions)), self._settings)
-        meta = replace(meta, output=label.output, errors=label.errors, appended=label.appended)
+        meta = replace(meta, output=label.output, errors=label.errors)
         return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes)
 
     async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, request: ResumeFile) -> None:

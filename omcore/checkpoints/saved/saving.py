@@ -93,7 +93,7 @@ class FileSaver:
                 async with (gathering := Gathering(self._jobs, self._migrator, order)).at_home():
                     if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
                         await asyncio.wait({home.checkpoints.taking})
-                    view = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
+                    view = await with_retries(lambda _: self._attempt(order, gathering), PACE)
             except CheckpointFailed as error:
                 self._jobs.criu_logs.note(home.id, self._context.me, error)
                 raise CheckpointFailed(
@@ -290,7 +290,6 @@ class FileSaver:
             output_bytes=(out, err, tty),
             output=home.meta.output if home.meta.output in opened else "",
             errors=home.meta.errors if home.meta.errors in opened else "",
-            appended=home.meta.appended,
         )
 
     async def _make_lasting(self, home: HomeJob) -> None:

@@ -134,7 +134,7 @@ class JobManager:
         self.home_files = HomeFiles(jobs)
         self.reverse_connections = ReverseConnections(jobs)
         self.preflight = Preflight(jobs, reachability)
-        self.offers, self._saved_copies = HomeOffers(jobs), SavedCopies(jobs)
+        self.offers, self._saved_copies = HomeOffers(), SavedCopies(jobs)
         self.migrator = Migrator(jobs, self.job_settings, self.home_files, reachability)
         self._file_grants = FileGrants(jobs, self.home_files, self.migrator.running)
         self._views = ViewWatch(jobs)

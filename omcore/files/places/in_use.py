@@ -6,24 +6,16 @@ import contextlib
 import itertools
 import os
 import pwd
-import shlex
 import stat
 from collections.abc import Iterable, Iterator
 
 from omcore.files.disk_kinds import guarantees_of
 from omcore.files.places.table import OF_SERVICES, TEMPORARY, WITH_DATA
 from omcore.host.linux import procfs
-from omcore.language.appends import appended_by
 from omcore.types.places import is_within
 
 _MOST_ENTRIES, _MOST_FOUND = 2000, 64
 _NO_DATA = (*(path for path in OF_SERVICES if path != "/var/lib"), *TEMPORARY, "/var/mail", "/var/metrics")
-
-
-def appended_directories(command: Iterable[str], directory: str, variables: Iterable[str] = ()) -> tuple[str, ...]:
-    """Return the directories, without symbolic links, of the files to which a command line appends."""
-    files = (path for path in appended_by(shlex.join(command), directory, variables) if "\0" not in path)
-    return tuple({os.path.dirname(os.path.realpath(path)) for path in itertools.islice(files, _MOST_FOUND)})
 
 
 def data_directories(uid: int, tops: Iterable[str] = WITH_DATA) -> tuple[str, ...]:

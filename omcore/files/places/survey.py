@@ -12,16 +12,13 @@ import stat
 import subprocess
 import threading
 import time
-from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
 from omcore.capture.temp_files import run_places
-from omcore.capture.temp_files.home_search import PLACES, paths_in, place_of
-from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places import in_use, kernel_mark, witnesses
-from omcore.files.places.table import IN_MEMORY, KERNEL, LOCAL, TEMPORARY, Work
+from omcore.files.places.table import KERNEL, LOCAL, TEMPORARY, Work
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.messages.disks import (
     DIRECTORY,
@@ -44,7 +41,6 @@ _IMAGES, _OF_CONTAINERS = ("overlay", "squashfs"), ("/var/lib", "/var/snap", "/s
 """In these places a machine may have hundreds of images, and mounts more all the time."""
 _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
-_MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
 _LOCAL_LOCKS = {"nolock", "local_lock=all", "local_lock=flock", "local_lock=posix"}  # options of NFS
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
@@ -54,9 +50,7 @@ class Command(msgspec.Struct, frozen=True):
 
     directory: str
     programs: tuple[str, ...] = ()
-    words: tuple[str, ...] = ()
     path: str = os.defpath
-    variables: tuple[str, ...] = ()  # NAME=VALUE
 
 
 def home_directory(uid: int) -> str:
@@ -64,7 +58,7 @@ def home_directory(uid: int) -> str:
     try:
         return os.path.normpath(pwd.getpwuid(uid).pw_dir)
     except KeyError:
-        return "/"
+        return os.path.normpath(os.environ.get("HOME") or "/") if uid == os.geteuid() else "/"
 
 
 def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
@@ -173,33 +167,19 @@ def marks(question: AskMarks) -> Marks:
 
 
 def work_of(command: Command) -> Work:
-    """Find the files that a command starts from: its programs, and what it names in temporary directories."""
+    """Find the files that a command starts from."""
     directory = os.path.realpath(command.directory)
     path = os.pathsep.join(os.path.join(directory, one) for one in command.path.split(os.pathsep))
     found = [_files_of(name, directory, path) for name in command.programs if "\0" not in name]
     programs = tuple(dict.fromkeys(file for files in found for file in files))
-    pieces = dict.fromkeys(piece for word in command.words for piece in paths_in(word) if "\0" not in piece)
-    named = [os.path.join(directory, piece) for piece in pieces if "/" in piece]
-    followed = (os.path.join(directory, piece) for piece in list(pieces)[:_MOST_FOLLOWED])
-    named += [real for path in followed if (real := os.path.realpath(path)) != os.path.normpath(path)]
-    temporary = (path for path in dict.fromkeys(map(os.path.normpath, (*programs, *named))) if _is_needed(path))
     return Work(
         directory,
-        starts=True,
-        named=tuple(temporary)[:_MOST_NAMED],
+        named=tuple(file for file in programs if is_within(file, *TEMPORARY))[:_MOST_NAMED],
         programs=tuple(file for file in programs if is_within(file, *LOCAL))[:_MOST_NAMED],
         home_lacks_program=not all(found),
-        appended=in_use.appended_directories(command.words, directory, command.variables),
+        kept=TEMPORARY,
         data=in_use.data_directories(os.geteuid()),
     )
-
-
-def needed_in_memory(directory: str, words: Iterable[str]) -> str:
-    """Return a path in /dev/shm that a command works in or names, and that exists or is a lock; else ""."""
-    if directory == IN_MEMORY:
-        return directory
-    paths = map(os.path.normpath, (directory, *(path for word in words for path in paths_in(word))))
-    return next((path for path in paths if _is_needed(path, (IN_MEMORY,))), "")
 
 
 def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:
@@ -218,18 +198,6 @@ def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:
             break
         name = words[1] if os.path.basename(words[0]) == "env" and len(words) > 1 else words[0]
     return tuple(files)
-
-
-def needed_places(line: str) -> set[str]:
-    """Return the temporary directories in which a line of a shell names something that exists.  It hardly blocks."""
-    return {place_of(path) for path in map(os.path.normpath, paths_in(line)) if _is_needed(path, PLACES)}
-
-
-def _is_needed(path: str, places: tuple[str, ...] = TEMPORARY) -> bool:
-    """Return whether a job that names this path needs a lock or a file in a temporary directory here."""
-    if (place := place_of(path)) not in places or path == place or "\0" in path:
-        return False
-    return is_lock_name(path) or os.path.lexists(os.path.join(place, path[len(place) + 1 :].partition("/")[0]))
 
 
 def lacks(programs: tuple[str, ...]) -> bool:

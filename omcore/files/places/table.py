@@ -19,6 +19,7 @@ LOCAL = (*SYSTEM, "/var", "/opt", "/boot", "/snap")
 WITH_DATA = ("/var", "/opt")
 OF_SERVICES = ("/var/lib", "/var/log", "/var/cache", "/var/spool", "/var/snap", "/var/crash", "/var/run", "/var/lock")
 _NO_DISKS = ("rpc_pipefs", "fuse.lxcfs", "proc", "sysfs")
+_TRAPS_APPENDS = "x86_64"  # elsewhere, only serving the whole disk keeps appends from two nodes apart
 _BY_HAND = "/usr/local"
 _ACCOUNTS = ("/var/lib/sss", "/var/lib/samba/winbindd_privileged")  # where the node's services answer for users
 
@@ -27,15 +28,15 @@ class Work(msgspec.Struct, frozen=True):
     """What the table must know of a job.  No path passes a symbolic link."""
 
     directory: str
-    starts: bool = False  # else it moves
-    named: tuple[str, ...] = ()  # what it needs in home's temporary directories
+    named: tuple[str, ...] = ()  # the directories that it uses
     programs: tuple[str, ...] = ()  # the files of home's system that it starts from
     home_lacks_program: bool = False
     gpus: bool = False
     home_system: bool | None = None  # None: as the machines suggest
     before: PlaceTable | None = None  # on the node that it leaves
-    kept: tuple[str, ...] = ()  # the temporary directories that it shares with home; its files in the others go along
-    appended: tuple[str, ...] = ()  # the directories of the files to which its command line or its output appends
+    kept: tuple[str, ...] = ()  # the temporary directories that it shares with home; the others are its own
+    appended: tuple[str, ...] = ()  # the files that it has open for appending
+    own_outputs: tuple[str, ...] = ()  # those that its start has emptied, so that they have no other writer
     data: tuple[str, ...] = ()  # the directories below /var and /opt to which its owner can write
 
 
@@ -52,16 +53,13 @@ def table_for(proof: Proof, work: Work) -> PlaceTable | None:
     own, home_system = (*home.own_paths, *node.own_paths), _has_home_system(proof, work, proven)
     needed = [path for path in (work.directory, *work.named) if not is_proven(proof, path)]
     data = _data_places(proof, work)
-    # Two kernels that append to one file overwrite each other's lines, so all jobs do that through home's.
-    appended = {proof.region_of(path) for path in work.appended} - proof.one_kernel - {"/"}
+    cached_twice = _cached_twice(proof, own)
 
     def is_temporary_at_home(path: str, place: str) -> bool:
         if (region := proof.region_of(path)) != place and is_within(region, place):  # a disk that is mounted there
             in_use = any(is_within(one, region) for one in needed) or any(one.point == region for one in node.mounts)
             return not proof.is_shared(path) and (in_use or is_temporary_at_home(place, place))
-        if place in work.kept or (work.before is not None and work.before.is_at_home(place)):
-            return not is_proven(proof, place)
-        return work.starts and any(is_within(one, place) and is_within(place, proof.region_of(one)) for one in needed)
+        return place in work.kept and not is_proven(proof, place)
 
     def is_at_home(path: str) -> bool:
         top = "/".join(path.split("/")[:2])
@@ -71,7 +69,7 @@ def table_for(proof: Proof, work: Work) -> PlaceTable | None:
             return bool(homes) and (not is_one or any(is_within(one, path) for one in work.named))
         if is_within(path, *KERNEL, *own):
             return False
-        if proof.is_shared(path) and proof.region_of(path) in appended:
+        if node.architecture != _TRAPS_APPENDS and proof.region_of(path) in cached_twice:
             return True
         if place := _temporary(path):
             return is_temporary_at_home(path, place)
@@ -97,14 +95,28 @@ def table_for(proof: Proof, work: Work) -> PlaceTable | None:
         above = max((one for one in chosen if is_within(path, one)), key=len, default=None)
         if (side := is_at_home(path)) != (None if above is None else chosen[above]):
             chosen[path] = side
-    if not (at_home := tuple(sorted(path for path, side in chosen.items() if side))):
+    at_home = tuple(sorted(path for path, side in chosen.items() if side))
+    if not (at_home or cached_twice):
         return None
-    table = PlaceTable(at_home, tuple(sorted(chosen.keys() - at_home)), mounts=home.stamp)
+    table = PlaceTable(
+        at_home,
+        tuple(sorted(chosen.keys() - at_home)),
+        mounts=home.stamp,
+        cached_twice=cached_twice,
+        direct_appends=tuple(path for path in (*own, *work.own_outputs) if is_within(path, *cached_twice)),
+    )
     has_needed_home = work.before is not None and not work.before.independent
     used = (work.directory, *work.named, *work.programs, "/usr", "/etc", *TEMPORARY * has_needed_home)
     direct = (top for top in proof.regions if not (table.is_at_home(top) or is_within(top, *KERNEL)))
     shares = any(proof.is_shared(top) and not _is_private(proof, top) for top in direct)
-    return msgspec.structs.replace(table, independent=not any(map(table.is_at_home, used)), shares=shares)
+    needs_home = any(map(table.is_at_home, used)) or any(map(table.appends_through_home, work.appended))
+    return msgspec.structs.replace(table, independent=not needs_home, shares=shares)
+
+
+def _cached_twice(proof: Proof, own: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the shared disks on which an append of the node could overwrite one of another machine."""
+    tops = (top for top, is_shared in proof.regions.items() if is_shared and top not in (*proof.one_kernel, "/"))
+    return tuple(sorted(top for top in tops if not (is_within(top, *own) or _is_private(proof, top))))
 
 
 def _data_places(proof: Proof, work: Work) -> set[str]:

@@ -136,6 +136,7 @@ class Look(Call, frozen=True):
     place: Place
     name: Name
     hold: bool = False
+    afresh: bool = False  # a network disk is to ask its server
 
 
 class ClaimPipe(Call, frozen=True):

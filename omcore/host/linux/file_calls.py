@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import stat
 import struct
 from collections.abc import Iterator
 
@@ -120,3 +121,11 @@ def unwatch(inotify: int, watch: int) -> None:
 def own_umask() -> None:
     """Give the calling thread a umask of its own."""
     checked(libc.unshare(_CLONE_FS))
+
+
+def is_regular(path: str) -> bool:
+    """Return whether a path leads to a regular file, without asking a file server about that."""
+    try:
+        return stat.S_ISREG(status(-1, os.fsencode(path), cached=True).mode)
+    except OSError:
+        return False

@@ -71,11 +71,19 @@ def make_calls(calls: Iterable[LibraryCall], optional: bool = False) -> None:
     """Make calls in their order.  The first that fails raises OSError, unless they are `optional`."""
     opened = -1
     for name, *given in calls:
-        words = (opened if one is OPENED else one for one in given)
-        result = getattr(libc, str(name))(*(ctypes.c_long(one) if isinstance(one, int) else one for one in words))
+        try:
+            result = make_call((name, *(opened if one is OPENED else one for one in given)))
+        except OSError:
+            if not optional:
+                raise
+            result = -1
         opened = result if name == "open" else opened
-        if not optional:
-            checked(result)
+
+
+def make_call(call: LibraryCall) -> int:
+    """Make one call, and return its result; raises OSError."""
+    name, *words = call
+    return checked(getattr(libc, str(name))(*(ctypes.c_long(one) if isinstance(one, int) else one for one in words)))
 
 
 def signal_thread(pid: int, thread: int, number: int) -> None:
@@ -118,6 +126,11 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = 
 def unmount(place: str) -> None:
     """Detach a mount; the kernel frees it once it is no longer in use."""
     checked(libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+
+
+def unmount_unused(place: str) -> None:
+    """Remove a mount; raises OSError, with EBUSY while it is in use."""
+    checked(libc.umount2(os.fsencode(place), _NOFOLLOW), "umount")
 
 
 def abort_mount(place: str) -> None:
@@ -387,15 +400,23 @@ def receive_fds(sock: int, most: int) -> list[int]:
     return list(struct.unpack_from(f"{(length - head) // 4}i", control, head))
 
 
+class DescriptorMessage:
+    """A message of one byte with descriptors.  `header` is the argument of sendmsg(), and points into this object."""
+
+    def __init__(self, files: list[int]) -> None:
+        self._byte = ctypes.create_string_buffer(b"f", 1)
+        self._vector = ctypes.create_string_buffer(struct.pack("PN", ctypes.addressof(self._byte), 1))
+        length = struct.calcsize("Nii") + 4 * len(files)
+        control = struct.pack(f"Nii{len(files)}i", length, _SOL_SOCKET, _SCM_RIGHTS, *files)
+        self._control = ctypes.create_string_buffer(control, (length + 7) // 8 * 8)
+        vector, places = ctypes.addressof(self._vector), ctypes.addressof(self._control)
+        self.header = MESSAGE.pack(0, 0, vector, 1, places, len(self._control), 0)
+
+
 def send_fds(sock: int, files: list[int]) -> None:
     """Send descriptors with a message of one byte."""
-    byte = ctypes.create_string_buffer(b"f", 1)
-    vector = ctypes.create_string_buffer(struct.pack("PN", ctypes.addressof(byte), 1))
-    length = struct.calcsize("Nii") + 4 * len(files)
-    control = struct.pack(f"Nii{len(files)}i", length, _SOL_SOCKET, _SCM_RIGHTS, *files)
-    places = ctypes.create_string_buffer(control, (length + 7) // 8 * 8)
-    message = MESSAGE.pack(0, 0, ctypes.addressof(vector), 1, ctypes.addressof(places), len(places), 0)
-    checked(libc.sendmsg(sock, message, 0), "sendmsg")
+    message = DescriptorMessage(files)
+    checked(libc.sendmsg(sock, message.header, 0), "sendmsg")
 
 
 def listen_at(path: str) -> int:

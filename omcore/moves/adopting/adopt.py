@@ -57,6 +57,7 @@ from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.types import Account, Actor, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
+from omcore.types.ids import policy_of
 from omcore.types.losses import ANY_LOSS, Accepted
 from omcore.users.accounts import account_of_process
 from omcore.users.run_as import DUMP_S
@@ -256,8 +257,8 @@ class Adoptions:
 
         async def adopt_checked(look: Look, ancestor: int) -> tuple[HomeJob, MoveResult]:
             if dest != self._context.me:
-                await self._check_destination(look, dest, files or "auto", terms)
-            lasting = files if files in ("check", "ship") else "auto"  # all of home's files are for this move only
+                await self._check_destination(look, dest, policy_of(files or "auto"), terms)
+            lasting: Files = "check" if files == "check" else "auto"  # all of home's files are for this move only
             try:
                 return await self._adopt(look, ancestor, lasting, unasked, terms)
             except OSError as error:

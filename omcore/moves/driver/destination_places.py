@@ -16,8 +16,8 @@ from omcore.files.places.table import TEMPORARY, Work
 from omcore.moves.driver.shared_disks import ASK_S, SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
-from omcore.types import BY_PLACES, Account, Actor, Check, NodeId, PlaceTable, replace
-from omcore.types.places import is_within
+from omcore.types import Account, Actor, Check, NodeId, PlaceTable, replace
+from omcore.types.places import LONGEST_PLACE, is_within
 
 _OF_FILES = ("file_", "cwd_")  # begin the codes of a comparison that has failed
 _SHOWN = 3
@@ -32,9 +32,8 @@ class Mover(NamedTuple):
     began_in: str = ""  # its first working directory
     away: bool = False  # it runs on another node than its home
     table: PlaceTable | None = None  # of its pod there
-    command: tuple[str, ...] = ()  # if its appends are to go through home
-    kept: tuple[str, ...] = ()  # as in `Work`
-    appended: tuple[str, ...] = ()  # as in `Meta`
+    kept: tuple[str, ...] = ()  # these two as in `Work`
+    own_outputs: tuple[str, ...] = ()
 
 
 async def ask_with_places(
@@ -51,19 +50,17 @@ async def ask_with_places(
     async def attempt(table: PlaceTable | None) -> NeedsChecked:
         if table and (no := await asyncio.to_thread(_keys_in_use, mover, table)):
             return NeedsChecked((no,), 0)
+        if table and table.is_whole:
+            return await ask(replace(question, files="home"))
         return await ask(replace(question, files="check", table=table))
 
     if no := disks.why_closed(dest):
         return NeedsChecked((no,), 0), None
-    if question.files == "home" or (question.files in BY_PLACES and mover.table and mover.table.is_whole):
-        if no := await asyncio.to_thread(_keys_in_use, mover, PlaceTable()):
-            return NeedsChecked((no,), 0), None
-        return await ask(replace(question, files="home")), PlaceTable()
-    if question.files not in BY_PLACES:
+    if question.files == "home" or (question.files == "auto" and mover.table and mover.table.is_whole):
+        return await attempt(PlaceTable()), PlaceTable()
+    if question.files != "auto":
         return await ask(question), None
     work = await asyncio.to_thread(work_of, mover)
-    if question.files == "ship" and not mover.away:
-        work = replace(work, home_system=True)
     try:
         first = await disks.place(dest, work, mover.owner, mover.account, within_s)
     except Refused:
@@ -102,6 +99,10 @@ def _keys_in_use(mover: Mover, table: PlaceTable) -> Check | None:
     return None
 
 
+def _fits_table(path: str) -> bool:
+    return path.isprintable() and len(path) <= LONGEST_PLACE
+
+
 def _files_differ(answer: NeedsChecked) -> bool:
     return any(check.fatal and check.code.startswith(_OF_FILES) for check in answer.checks)
 
@@ -110,7 +111,7 @@ def work_of(mover: Mover) -> Work:
     """Return what decides the places of a job that has run already.  Blocks."""
     needs, before = mover.needs, mover.table
     first = mover.began_in if mover.began_in in needs.directories else next(iter(needs.directories), "")
-    if not first or is_within(first, *TEMPORARY, "/dev/shm", "/run"):  # such a directory goes along with the job
+    if not first or is_within(first, *TEMPORARY, "/dev/shm", "/run"):  # these say nothing about its disks
         first = os.path.realpath(home_directory(mover.owner.uid))
     named = tuple({*needs.directories, *(os.path.dirname(file.path) for file in needs.files)})
     # It keeps the system from which it has loaded its libraries, for as long as those fit.
@@ -121,6 +122,7 @@ def work_of(mover: Mover) -> Work:
         home_system=home_system,
         before=before,
         kept=mover.kept,
-        appended=(*mover.appended, *in_use.appended_directories(mover.command, mover.began_in)),
+        appended=tuple(file.path for file in needs.files if file.appends),
+        own_outputs=tuple(path for path in map(os.path.realpath, mover.own_outputs) if _fits_table(path)),
         data=in_use.data_directories(mover.owner.uid),
     )

@@ -7,6 +7,7 @@ import msgspec
 from omcore.capture.temp_files.places import MOST_ENTRIES
 from omcore.common.patience import patience
 from omcore.decisions.config import FILL_BYTES_PER_S
+from omcore.files.copies import size_of
 from omcore.moves.driver.ahead import BYTES_PER_S, PLAIN, Outlook
 from omcore.moves.driver.past_times import NOTHING, DurationParts, Learned
 from omcore.protocol.messages import Examined
@@ -71,7 +72,6 @@ def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
 def expected(
     rss_bytes: int,
     tasks: int,
-    files_bytes: int = 0,
     crowd: float = 1.0,
     ahead: Outlook = PLAIN,
     extra: float = 0.0,
@@ -80,9 +80,7 @@ def expected(
     fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + extra
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
     frozen = DurationParts(fixed * crowd, size * crowd)
-    return frozen, DurationParts(
-        (AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd
-    )
+    return frozen, DurationParts((AROUND_S + fixed) * crowd, (size + ahead.copied_bytes / BYTES_PER_S) * crowd)
 
 
 def share(load: float, speed: float) -> float:
@@ -99,14 +97,13 @@ def forecast(
     reason: str,
     hint: str,
     checks: tuple[Check, ...] = (),
-    files_bytes: int = 0,
     learned: Learned = NOTHING,
     moves: int = 0,
     ahead: Outlook = PLAIN,
 ) -> Target:
     """Forecast moving the job to `node`, or staying if it is `here`; `checks` are those of that node.
 
-    `files_bytes` of files would go along; `learned`: how earlier moves went; `moves`: how many are under way.
+    `learned`: how earlier moves went; `moves`: how many are under way.
     """
     sample = node.sample
     cores = max(sample.cores, 0.01)
@@ -132,7 +129,6 @@ def forecast(
     frozen, total = expected(
         rss_bytes=examined.rss_bytes,
         tasks=examined.tasks,
-        files_bytes=files_bytes,
         crowd=crowd,
         ahead=ahead,
         extra=extra_s(examined),
@@ -150,7 +146,7 @@ def forecast(
         hint=hint,
         total_s=0.0 if here else max(learned.total.of(total), learned.freeze.of(frozen)),
         checks=checks,
-        files_bytes=files_bytes,
+        files_bytes=size_of(examined.copies),
         ahead_bytes=ahead.spared_bytes,
         ahead_why_not=ahead.why_not,
     )

@@ -18,7 +18,8 @@ from omcore.errors import PeerUnreachable, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import LEASE
 from omcore.files.missing import has_all
-from omcore.files.places import home_memory, temporary, time_zone
+from omcore.files.places import home_memory, time_zone
+from omcore.files.places.pipes import new_pipes
 from omcore.files.service.server.kept_tmp import named_trees
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
@@ -28,7 +29,8 @@ from omcore.moves.driver.shared_disks import SharedDisks
 from omcore.preflight.needs import NeededFile, Needs
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
-from omcore.types import BY_PLACES, Account, Actor, Files, HomeDoor, JobId, NodeId, PlaceTable, RunSpec, replace
+from omcore.types import Account, Actor, Files, HomeDoor, JobId, NodeId, PlaceTable, RunSpec, replace
+from omcore.types.ids import policy_of
 
 ASK_S, _REVIVE_S = 10.0, 5.0
 
@@ -90,7 +92,7 @@ class HomeFiles:
 
     def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
         """Return a move's `--files` policy; raises `Refused` if a job that mounts home's files would switch away."""
-        wanted = files or home.meta.files
+        wanted = policy_of(files or home.meta.files)
         if dest == self._context.me:
             return "check"
         if self.rooted(home) and wanted == "check":
@@ -117,7 +119,8 @@ class HomeFiles:
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
-        pipes = await self._pipes(home, served) if home.runner == self._context.me else ()
+        leaves_whole = home.runner == self._context.me and not home.meta.part_of  # a part leaves them to its job
+        pipes = await self._pipes(home, served) if leaves_whole else ()
         endpoint = await self._grant(home, dest, lease, table, pipes)
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(_revoke, lease)
@@ -131,7 +134,7 @@ class HomeFiles:
         """Return the named pipes in temporary directories that a job takes for its own when it leaves."""
         opened = (file.path for file in served if stat.S_ISFIFO(max(file.mode, 0)) and place_of(file.path))
         owner = self._jobs.permissions.as_user(self.owner(home)[1])
-        return (*opened, *await owner.do(temporary.new_pipes, self.began_ns(home)))
+        return (*opened, *await owner.do(new_pipes, self.began_ns(home)))
 
     def began_ns(self, home: HomeJob) -> int:
         """Return when a job began, or the job of which it is a part."""
@@ -143,12 +146,10 @@ class HomeFiles:
         name = self._context.cluster.name(runner)
         if no := self.disks.why_closed(runner):
             raise Refused(f"The job cannot start on {name}: {no.text}.", no.hint, code=no.error_code)
-        if spec.files not in BY_PLACES:
+        if spec.files != "auto":
             return await self.serve(home, runner, PlaceTable()) if spec.files == "home" else None
         actor, account = self.owner(home)
         work = await self.disks.work_of(spec, account)
-        if spec.files == "ship":
-            work = replace(work, home_system=True)
         try:
             placement = await self.disks.place(runner, work, actor, account)
         except PeerUnreachable as error:  # its caller would take that for a start that may have happened

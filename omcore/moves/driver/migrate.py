@@ -8,9 +8,9 @@ import logging
 from collections.abc import Iterator
 
 from omcore.capture.temp_files.home_search import PLACES
-from omcore.common.text import mib
 from omcore.errors import NEEDS_UPDATE, REPORT_BUG, NotMovable, OmError, PeerUnreachable, Refused
 from omcore.files import scratch
+from omcore.files.copies import size_of
 from omcore.files.places.table import IN_MEMORY
 from omcore.jobs.home.home_job import CHECK_HOME, HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
@@ -24,7 +24,6 @@ from omcore.language.node_settings import how_to_open
 from omcore.moves.driver.ahead import PLAIN, Outlook, in_a_drain, outlook
 from omcore.moves.driver.destination_places import dependence
 from omcore.moves.driver.family_turns import wait_for_family
-from omcore.moves.driver.files.offers import served_bytes
 from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.move_times import MoveTimes
@@ -118,7 +117,7 @@ class Migrator:
         examined = await with_looks(lambda: self._checks.examine(home, tcp, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
             since = self._home_files.began_ns(home)
-            copies_tmp = drains or self._context.config.own_paths or (choice.files or home.meta.files) == "check"
+            copies_tmp = self._context.config.own_paths or (choice.files or home.meta.files) == "check"
             along = PLACES if copies_tmp else (IN_MEMORY,)
             counted = await self._checks.examine(home, tcp, since, forecast=True, along=along)
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
@@ -130,7 +129,7 @@ class Migrator:
             examined = in_a_drain(examined) if drains and not lazy else examined
             examined, before = without_transient_files(examined, before)
             targets = await asyncio.gather(
-                *(self._target(examined, terms, view, source, home, choice.files, drains=drains) for view in views)
+                *(self._target(examined, terms, view, source, home, choice.files) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
@@ -176,7 +175,6 @@ class Migrator:
         source: NodeView | None,
         home: HomeJob | None,
         wanted: Files | None = None,
-        drains: bool = False,
     ) -> Target:
         """Forecast a move to the node `view`.  `home` is the job whose settings apply, if there is one."""
         files: Files = self._policy(home, view, wanted) if home else "auto"
@@ -184,7 +182,7 @@ class Migrator:
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
         reason, hint, code = "", "", "no_answer"
-        size, ahead = 0, PLAIN
+        ahead = PLAIN
         learned = self._past_times.of((source.id, view.id), self._context.now()) if source else NOTHING
         if view.state is NodeState.LOST and not here:
             code = "lost"
@@ -204,16 +202,13 @@ class Migrator:
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
                 places = await asyncio.to_thread(scratch.places)
-                route = Route(source.id if source else None, view.id, files, places, home, drains=drains)
+                route = Route(source.id if source else None, view.id, files, places, home)
                 answer, checks, table = await self._checks.check_destination(examined, terms, route, patience)
                 if not (at_home or any(check.fatal for check in checks)):
                     checks = (*checks, dependence(table, self._context.info.name))
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)
-                if files == "ship" and table and (size := served_bytes(examined, table)):
-                    text = f"Up to {mib(size)} of files go along first, while it runs"
-                    checks = (*checks, Check.passed("files_along", text))
             except OmError as error:
                 reason, hint = error.text, error.hint
                 code = NEEDS_UPDATE if error.code == NEEDS_UPDATE else code
@@ -232,7 +227,6 @@ class Migrator:
             reason=reason,
             hint=hint,
             checks=checks,
-            files_bytes=size,
             learned=learned,
             moves=others,
             ahead=ahead,
@@ -265,7 +259,6 @@ class Migrator:
             lambda pace: self._move(
                 request, home, dest, by, replace(terms, pace=pace, patient=next(left) > 0), max_freeze_s
             ),
-            request.files or home.meta.files,
             terms.pace,
             tries,
         )
@@ -317,7 +310,7 @@ class Migrator:
                     raise Refused(f"{home.meta.name} has just moved to {name(home.runner)}.", "Try again.")
                 progress.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
                 learned = self._past_times.of((source, dest), self._context.now())
-                times = MoveTimes(examined, terms, provided.fetched_bytes, self._crowd(source, dest, examined), learned)
+                times = MoveTimes(examined, terms, self._crowd(source, dest, examined), learned)
                 ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
                 if terms.ahead or is_mid_walk(answer.checks):  # another try would cost much, or meet the same
@@ -359,7 +352,7 @@ class Migrator:
             bytes=progress.bytes_sent,
             forecast_freeze_s=progress.forecast_s,
             forecast_total_s=progress.forecast_total_s,
-            files_bytes=provided.fetched_bytes,
+            files_bytes=size_of(examined.copies),
             ahead=progress.ahead,
             verified=terms.pace.verify,
             losses=tuple(check.text for check in losses),

@@ -23,7 +23,6 @@ class MoveTimes(msgspec.Struct, frozen=True):
 
     examined: Examined
     terms: MoveTerms
-    files_bytes: int
     crowd: float
     learned: Learned
 
@@ -38,7 +37,6 @@ class MoveTimes(msgspec.Struct, frozen=True):
         return expected(
             examined.rss_bytes,
             examined.tasks,
-            self.files_bytes,
             self.crowd,
             ahead=ahead,
             extra=extra_s(examined),

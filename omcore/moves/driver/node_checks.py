@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from omcore.capture.temp_files.home_search import PLACES, place_of
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.common.text import mib
-from omcore.errors import LOSS, NotMovable, OmError, Refused, RemoteProtocolError
+from omcore.errors import LOSS, NotMovable, Refused, RemoteProtocolError
 from omcore.files import scratch
-from omcore.files.places import temporary
 from omcore.files.places.table import TEMPORARY
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
@@ -20,9 +18,7 @@ from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner import lock_gap
-from omcore.moves.driver import drained_tmp
 from omcore.moves.driver.destination_places import Mover, ask_with_places
-from omcore.moves.driver.files.offers import await_fetch, served_bytes
 from omcore.moves.driver.files.saved_copies import send_along
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.reachability import Reachability
@@ -33,11 +29,11 @@ from omcore.preflight.meetings import checks_on_leaving
 from omcore.preflight.needs import Needs, copied_databases, still
 from omcore.preflight.obstacles import first_obstacle
 from omcore.protocol.codec import pack, unpack
-from omcore.protocol.messages import CheckNeeds, Examine, Examined, FetchFiles, NeedsChecked
+from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.shim.protocol import Scratch
-from omcore.types import BY_PLACES, Actor, Check, Files, NodeId, PlaceTable, replace
+from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
 from omcore.types.losses import accepts_kind
 
 ASK_S = 10.0
@@ -63,7 +59,6 @@ class Provided(NamedTuple):
 
     table: PlaceTable | None = None  # what the job gets from its home
     token: bytes = b""  # names the offer of that
-    fetched_bytes: int = 0
     copies: bytes = b""  # the digest of its saved copies
 
 
@@ -75,7 +70,6 @@ class Route(NamedTuple):
     files: Files
     places: dict[str, str]  # scratch directories for the destination to compare with its own
     job: HomeJob | None = None  # or that of the process; None: a process of this node that is in no job
-    drains: bool = False  # in the forecast of a drain that has not begun
 
 
 class NodeVerdict(NamedTuple):
@@ -94,7 +88,6 @@ class NodeChecks:
         self._context = jobs.context
         self._home_files = home_files
         self._reachability = reachability
-        self._drained_tmp = drained_tmp.DrainedTmp(jobs, home_files)
 
     async def prepare(
         self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
@@ -124,18 +117,13 @@ class NodeChecks:
             raise _not_movable(home, own)
         if fatal is not None:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code)
-        taken = await self._taken(home, terms, examined, answer, name, files=files)
+        taken = await self._taken(home, terms, examined, answer, name)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
         copies = await send_along(self._jobs, home, dest, examined.copies, table) if examined.copies else b""
         if table is None:
             return examined, answer, Provided(copies=copies), taken
         token = await self._home_files.offer(home, dest, examined, table)
-        fetched = 0
-        if files == "ship":
-            question, size = FetchFiles(home.id, token, self._home_files.owner(home)[0]), served_bytes(examined, table)
-            with contextlib.suppress(OmError):  # it costs only time, and the move must still withdraw its offer
-                fetched = await await_fetch(self._context, dest, question, size, progress)
-        return examined, answer, Provided(table, token, fetched, copies), taken
+        return examined, answer, Provided(table, token, copies), taken
 
     async def examine(
         self,
@@ -175,7 +163,7 @@ class NodeChecks:
             home_net=network.at_home,
             streamed_bytes=examined.streamed_bytes,
         )
-        mover, copied = await self._mover(examined, route)
+        mover = self._mover(examined, route)
         answer, table = await ask_with_places(
             self._home_files.disks,
             route.dest,
@@ -190,42 +178,24 @@ class NodeChecks:
             closed = await self._check_home_reachable(route.dest, bool(table), network, parks)
         if table and route.source in (None, self._context.me):
             closed += lock_gap.foreseen(unpack(examined.needs, Needs), table)
-        if files in BY_PLACES:  # else its user has asked for the node's files
-            asked = set(self._context.config.own_paths)
-            closed += tuple(drained_tmp.losses(copied, tuple(one for one in answer.apart or () if one not in asked)))
         leaves_home = route.source in (None, self._context.me) and route.dest != self._context.me
         of_meetings = checks_on_leaving(mover.needs.meetings if leaves_home else (), table)
         one_way = no_way_back(self._context, route.source, route.dest)
         answer = replace(answer, checks=(*answer.checks, *of_meetings, *one_way))
         return NodeVerdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
-    async def _mover(self, examined: Examined, route: Route) -> tuple[Mover, dict[str, str]]:
-        """Return what moves, and the temporary directories that only a drain makes it copy, with the reasons."""
-        needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)
-        is_whole = not ((route.job and route.job.meta.part_of) or needs.worker)
-        kept, copied = tuple[str, ...](), dict[str, str]()
-        if needs.worker:  # it may come to mount its job's /tmp, in which only the view's guests can write
-            kept = tuple(place for place in TEMPORARY if place not in examined.apart)
-        elif is_whole and not (away or examined.apart):
-            copied = await self._drained_tmp.copied(needs, route.job, forecast=route.drains)
-            kept = tuple(place for place in TEMPORARY if place not in copied)
+    def _mover(self, examined: Examined, route: Route) -> Mover:
+        needs = unpack(examined.needs, Needs)
+        away, table = route.source not in (None, self._context.me), examined.table
+        shared = (place for place in TEMPORARY if place not in examined.apart)
+        kept = tuple(place for place in shared if table is None or table.is_at_home(place))
         if route.job is None:
             owner = Actor(needs.uid, needs.user)
-            account = self._jobs.permissions.account(owner, needs.gid)
-            return Mover(needs, owner, account, kept=kept), copied
+            return Mover(needs, owner, self._jobs.permissions.account(owner, needs.gid), kept=kept)
         meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
-        mover = Mover(
-            needs,
-            owner,
-            account,
-            began_in=meta.cwd,
-            appended=meta.appended,
-            away=away,
-            table=examined.table,
-            command=meta.command if is_whole and not meta.batch else (),
-            kept=kept,
+        return Mover(
+            needs, owner, account, began_in=meta.cwd, away=away, table=table, kept=kept, own_outputs=meta.own_outputs
         )
-        return mover, copied
 
     async def _check_home_reachable(
         self, dest: NodeId, served: bool, network: NetworkOptions, parks: NodeId | None
@@ -237,7 +207,7 @@ class NodeChecks:
         return closed
 
     async def _taken(
-        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str, *, files: Files
+        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
     ) -> Taken:
         """Return how the job's scratch files move, and their size; raises `Refused` if they cannot."""
         how = Scratch(answer.apart or (), self._home_files.began_ns(home))
@@ -245,12 +215,6 @@ class NodeChecks:
             return Taken(how)
         found = await self.examine(home, terms.tcp, how.since, along=answer.apart or ())
         size = found.scratch_bytes
-        copied = set(TEMPORARY).intersection(how.elsewhere).difference(self._context.config.own_paths)
-        if copied and files != "check" and not (examined.apart or home.meta.part_of):  # nobody has asked for a copy
-            owner = self._jobs.permissions.as_user(self._home_files.owner(home)[1])
-            older = await owner.do(temporary.older_files, how.since)
-            how = replace(how, older=tuple(one for one in older.tops if place_of(one) in copied))
-            size += older.size
         if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)

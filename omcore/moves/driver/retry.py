@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from omcore.errors import AFTER_ROUNDS, OTHER_FILES, MigrationError, PeerUnreachable
-from omcore.types import Check, Files, Pace, replace
+from omcore.errors import AFTER_ROUNDS, MigrationError, PeerUnreachable
+from omcore.types import Check, Pace, replace
 
 
 class _HasChecks(Protocol):
@@ -19,7 +19,7 @@ MOST_TRIES = 4
 PAUSE_S = 0.15
 
 
-async def with_retries[T](move: Callable[[Pace], Awaitable[T]], files: Files, pace: Pace, tries: int = MOST_TRIES) -> T:
+async def with_retries[T](move: Callable[[Pace], Awaitable[T]], pace: Pace, tries: int = MOST_TRIES) -> T:
     """Call `move` up to `tries` times, as long as it fails in a way that a retry may fix; raises OmError."""
     failures: list[MigrationError] = []
     while True:
@@ -27,7 +27,7 @@ async def with_retries[T](move: Callable[[Pace], Awaitable[T]], files: Files, pa
             return await move(pace)
         except MigrationError as error:
             failures.append(error)
-            if len(failures) == tries or (again := _next_pace(error, files, pace)) is None:
+            if len(failures) == tries or (again := _next_pace(error, pace)) is None:
                 raise
             pace = again
         except PeerUnreachable:
@@ -48,12 +48,10 @@ async def with_looks[Checked: _HasChecks](look: Callable[[], Awaitable[Checked]]
     return await look()
 
 
-def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
+def _next_pace(error: MigrationError, pace: Pace) -> Pace | None:
     """Return the options for retrying a failed move, or None for no retry."""
     if error.transient:
         return pace
-    if error.code == OTHER_FILES and files == "ship":
-        return pace  # files are shipped before the freeze, and it may have started another program since
     if error.code == AFTER_ROUNDS and not pace.verify:  # which must report a fault of copying ahead
         return replace(pace, ahead=False)  # it ran on for long after the checks, and may have outgrown its room
     return None

@@ -24,6 +24,7 @@ from omcore.types import BY_HOME, JobId, NodeId, replace
 
 _FORGOTTEN_S = 3.0
 _MOST_FAILURES = 3  # of moves that met a bad moment; a held job may never leave that moment
+_WITH_OPEN_DIRECTORY = ("lock", "memory lock", "watch", "open log")  # which looks like a walk through a tree
 _RUN_AT_HOME = "Run such a job at its home: omview run --only {} -- COMMAND"
 
 
@@ -101,8 +102,7 @@ class Returns:
         return ""
 
     async def _bring(self, home: HomeJob, need: HomeNeed) -> None:
-        # Whoever is about to lock or watch a directory has it open, which looks like a walk through a tree.
-        accept = (changed_numbers.CODE,) if need.kind in ("lock", "memory lock", "watch") else ()
+        accept = (changed_numbers.CODE,) if need.kind in _WITH_OPEN_DIRECTORY else ()
         move = requests.Migrate(home.id, "home", accept=("tcp_listen", *accept))
         result = await self._migrator.migrate(move, BY_HOME)
         home.write_down(replace(home.meta, needs_home=need.words))
@@ -123,7 +123,7 @@ class Returns:
 
     def _explain_obstacle(self, home: HomeJob, need: HomeNeed, obstacle: str) -> None:
         text = f"it could not return home to {need.words}. {obstacle}"
-        if home.meta.errors and home.note != text and not need.may_stay:  # its pod cannot write to that file
+        if home.meta.errors and home.note != text and need.error:  # its pod cannot write to that file
             self._notify(home, text)
         self._explain(home, "error", text)
 

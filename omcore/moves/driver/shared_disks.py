@@ -32,6 +32,7 @@ _MOST_TRIED = 1000
 _LONGEST_LIST = 4 << 20  # bytes, for the paths of all witnesses
 _SYSTEM_CRIU = "criu_system"
 _OWN_FILES = "To use that node's own files instead: --files check"
+_OWN_TMP = 'To use that node\'s own instead, put into its config.toml: own_paths = ["/tmp", "/var/tmp"]'
 
 
 class Placement(msgspec.Struct, frozen=True):
@@ -66,13 +67,9 @@ class SharedDisks:
         paths = (word.removeprefix("PATH=") for word in spec.env if word.startswith("PATH="))
         called = programs_of(as_typed(spec.command)[-1]) if spec.batch and spec.command[-2:-1] == ("-c",) else ()
         programs = (spec.command[0], *spec.programs, *called)
-        command = survey.Command(spec.cwd, programs, spec.command, next(paths, os.defpath), spec.env)
+        command = survey.Command(spec.cwd, programs, next(paths, os.defpath))
         work = await self._jobs.permissions.as_user(account).do(survey.work_of, command)
-        if spec.batch:  # a list is judged by all its lines: `scheduling/queue/lists/common_file.py`
-            work = replace(work, appended=())
-        if spec.redirections:
-            work = replace(work, appended=(*work.appended, *spec.redirections.appended))
-        return replace(work, gpus=bool(spec.queue and spec.queue.gpus), kept=() if spec.own_tmp else TEMPORARY)
+        return replace(work, gpus=bool(spec.queue and spec.queue.gpus))
 
     async def place(
         self,
@@ -96,10 +93,18 @@ class SharedDisks:
         no_view = [one for one in told.no_view if one.code != _SYSTEM_CRIU or table.is_at_home("/usr")]
         if not (obstacle := self._why_not_served(node, actor) or next(iter(no_view), None)):
             return Placement(await self._with_passages(table, found, work, account), proven)
-        if proven:
+        if not proven:
+            text = f"{clean(work.directory, 200)} is not on a disk that it shares with {self._context.info.name}"
+            own = _OWN_FILES
+        elif any(map(table.is_at_home, TEMPORARY)):
+            text = f"a job may use the /tmp of {self._context.info.name}"
+            own = _OWN_TMP
+        elif log := next(filter(table.appends_through_home, work.appended), ""):
+            text = f"it appends to {clean(log, 200)}, which {self._context.info.name} would have to serve"
+            own = _OWN_FILES
+        else:
             return Placement()
-        text = f"{clean(work.directory, 200)} is not on a disk that it shares with {self._context.info.name}"
-        hint = f"{clean(obstacle.hint, 200).rstrip('.')}. {_OWN_FILES}"
+        hint = f"{clean(obstacle.hint, 200).rstrip('.')}. {own}"
         why = clean(obstacle.text, 300).replace("This node", "it", 1).replace("The CRIU of this node", "its CRIU", 1)
         return Placement(table, False, Check.refusal(obstacle.code, f"{text}, and {why}", hint))
 

@@ -26,7 +26,8 @@ from omcore.moves.parts.deputy_watch import DeputyWatch
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
 from omcore.protocol.requests import Migrate, MovePart
-from omcore.types import BY_PLACES, Check, Files, JobId, MovePlan, MoveResult, Pace, PlaceTable, replace
+from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, PlaceTable, replace
+from omcore.types.ids import policy_of
 
 ASK_S = 20.0
 
@@ -102,7 +103,7 @@ class Parts:
         return able and self._files_of(job) != "home"
 
     def _files_of(self, job: HomeJob) -> Files:
-        return "home" if self._home_files.rooted(job) and job.meta.files not in BY_PLACES else job.meta.files
+        return "home" if self._home_files.rooted(job) and job.meta.files != "auto" else job.meta.files
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Return what would happen if a process left its job; touches nothing."""
@@ -131,7 +132,7 @@ class Parts:
         retried only if `name` is None.
         """
         tries = 1 if name else MOST_TRIES
-        return await with_retries(lambda _: self._try(request, by, name or new_job_id()), "check", Pace(), tries)
+        return await with_retries(lambda _: self._try(request, by, name or new_job_id()), Pace(), tries)
 
     async def _try(self, request: MovePart, by: str, name: JobId) -> MoveResult:
         job, pid, to = request.job, request.pid, request.to
@@ -168,7 +169,7 @@ class Parts:
             gid=of.gid,
             part_of=of.id,
         )
-        meta = replace(meta, ties=of.ties, files=files or self._files_of(whole), wishes=of.wishes)
+        meta = replace(meta, ties=of.ties, files=policy_of(files or self._files_of(whole)), wishes=of.wishes)
         try:
             self._jobs.homes_store.save(meta)
             part = self._jobs.new_home(meta, whole.runner, token)

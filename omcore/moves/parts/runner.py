@@ -101,8 +101,7 @@ class PartRunner:
         pod = self._jobs.running_pod(job)
         if (pod is not None and pod.is_worker) or (inspection.seen.needs.worker and not inspection.standing.worker):
             text = "it belongs to a worker, or to a part that sees its job's /tmp live"
-            hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
-            checks.append(Check.refusal("worker_holds", text, hint))
+            checks.append(Check.refusal("worker_holds", text, "Move all of that part."))
         if inspection.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
             text = f"its calls must be forwarded to its job, which needs /dev/fuse on {self._context.info.name}"
             checks.append(Check.refusal("fuse_missing", text, NO_FUSE))
@@ -176,10 +175,12 @@ class PartRunner:
         objection = self._objections.get(order.part)
         if order.unasked and objection is None:
             raise Refused("The balancer is not waiting for this move.")
+        async with self._turn(order.job):  # first, because its deputy must know what it writes to
+            await self._pod(order.job, sender).forward_outputs()
         question = await self._question(order.job, pid)
-        if objection is not None:  # the balancer takes no part that would get a copy of /tmp
+        if objection is not None:  # the balancer takes no part whose calls would not be trapped
             question = replace(question, live_tmp="any")
-        elif order.live_tmp:  # a parent gets a copy, so that its children can leave it in turn
+        elif order.live_tmp:  # a parent becomes no worker, so that its children can leave it in turn
             question = replace(question, live_tmp="childless")
         inspection = await self._inspect(order.job, question)
         surroundings, accept = inspection.standing, ANY_LOSS if objection else order.accept  # which judges them itself

@@ -79,13 +79,6 @@ ROWS = (
         "To keep the file and its lock at home, add: --files home.",
         io("locks", "a_lock_in_tmp_is_not_left_behind_unasked", "e2e"),
     ),
-    lost(
-        "tmp_parted",
-        "in a drain of its home, the `/tmp` that it shares with other programs, if a reboot would otherwise lose it",
-        "{thing}, so it needs a copy of {owner} to outlive a reboot, in which it would share no file or lock",
-        "Drain again when that is over, or keep it at its home with --suspend.",
-        io("home_tmp", "a_job_that_a_reboot_would_lose_takes_a_copy_if_its_user_agrees", "e2e"),
-    ),
     refused(
         "lock_shared",
         "in an adoption, a lock that a process outside the program has too, as `flock FILE PROGRAM` does",
@@ -379,13 +372,6 @@ ROWS = (
         "{owner} also has {thing} open for writing, and the job gets a separate copy on another node",
         "Keep that file on a disk that all nodes share, or run both as one job.",
         io("outsiders", "a_writer_of_a_file_in_tmp_is_named"),
-    ),
-    lost(
-        "log_shared",
-        "lines of a file on NFS to which the job appends, and which another program of the user has open for writing",
-        "{owner} also writes to {thing}, and on a network disk two nodes overwrite each other's lines",
-        "Give each a file of its own, or let the job write through its home: omview migrate --yes --files home",
-        io("appends", "a_job_does_not_leave_a_log_that_another_has_open_unasked", "e2e"),
     ),
     lost(
         "dnotify",

@@ -199,7 +199,6 @@ TABLE = (
     MessageRow(23, moves.FilesDoor, WORK, TALK),
     MessageRow(30, moves.SendFiles, WORK, TALK),
     MessageRow(31, moves.FilesSent, WORK, TALK),
-    MessageRow(137, moves.FetchFiles, WORK, TALK, begins=True, new_work=True),
     MessageRow(43, moves.OfferHome, WORK, TALK, begins=True, new_work=True),
     MessageRow(42, moves.Progressed, WORK, JOB),
     MessageRow(56, moves.AskStopped, ALL, TALK),

@@ -276,7 +276,7 @@ class StoredQueueEntry(TaskStates):
 
     async def _run_series(self, task: TaskView, home: HomeJob) -> TaskView:
         """Give a job one task after the other for as long as it takes them, and return its last."""
-        ours, may_follow = self._shared.series[home.id], series.followers_of(home, task)
+        ours = self._shared.series[home.id]
         async for done in ours.results(home):
             try:
                 following = await self._pass_on(task, home, done) if done.task == task.number else None
@@ -289,7 +289,7 @@ class StoredQueueEntry(TaskStates):
             order = ours.order_for(home, done.task, task := following, self._programs(following))
             series.rename(home, self.settings, task, order.output)
             is_suspect = done.status and self._choice.failing
-            if is_suspect or not (may_follow(task) and series.is_untouched(home)):  # the job's end queues it again
+            if is_suspect or not series.is_untouched(home):  # the job's end queues it again
                 self._context.post(home.runner, NextTask(home.id, done.task))
                 break
             self._context.post(home.runner, order)

@@ -41,5 +41,5 @@ class PassedBy(NamedTuple):
 async def passed_by(jobs: Jobs, dispatcher: Dispatcher, reach: FileReach, caller: Caller, spec: RunSpec) -> PassedBy:
     """Ask the nodes that may lack a way to the files of this work.  Raises `OmError`."""
     account = jobs.permissions.account(caller.actor, caller.channel.gid)
-    where = Where(spec.cwd, spec.files, caller.actor if account else None, account, starts=True)
+    where = Where(spec.cwd, spec.files, caller.actor if account else None, account)
     return PassedBy(jobs, dispatcher, reach, await reach.refusals(where))

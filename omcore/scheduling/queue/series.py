@@ -13,10 +13,9 @@ ordinary job.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 from omcore.errors import UsageError
-from omcore.files.places.survey import needed_places
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_names import LONGEST
 from omcore.jobs.network_options import network_options_for
@@ -30,7 +29,7 @@ from omcore.protocol.frames import MOST_TASK_STATUS, SERIES_S
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue.store import Chunk, Settings, Start
 from omcore.scheduling.queue.task_values import batch_variables, output_of
-from omcore.types import BY_PLACES, NodeId, OutputFiles, RunSpec, TaskView, replace
+from omcore.types import NodeId, OutputFiles, RunSpec, TaskView, replace
 
 SHORT_S = SERIES_S / 3
 """A list gets series while its latest task has exited within this time."""
@@ -109,14 +108,6 @@ def is_untouched(home: HomeJob) -> bool:
     terminal = home.terminal
     is_signalled = terminal.signal_seq or terminal.signalled or home.meta.ending
     return not (home.end or home.moving or terminal.attached or is_signalled)
-
-
-def followers_of(home: HomeJob, first: TaskView) -> Callable[[TaskView], bool]:
-    """Return a test for whether this job has the temporary files that a further task names."""
-    if home.runner == home.context.me or home.meta.files not in BY_PLACES:
-        return lambda _: True
-    served = needed_places(first.command)
-    return lambda task: needed_places(task.command) <= served
 
 
 def is_named_for(home: HomeJob, entry: Settings, task: TaskView) -> bool:

@@ -231,11 +231,6 @@ class QueueStore:
         db.execute("insert into entries (id, start) values (?, ?)", (entry, pack(start)))
 
     @transaction
-    def set_start(self, db: sqlite3.Connection, entry: JobId, start: Start) -> None:
-        """Replace the parameters with which an entry's jobs start."""
-        db.execute("update entries set start = ? where id = ?", (pack(start), entry))
-
-    @transaction
     def ask_for(self, db: sqlite3.Connection, settings: Settings, limit_s: float) -> None:
         """Write an entry's settings, and let its jobs start with their request, and with this time limit unless 0."""
         start = _start_of(db, settings.id)

@@ -16,6 +16,7 @@ import omcore
 from omcore.common.paths import find_paths
 from omcore.config import DEFAULT_PORT, parse_config
 from omcore.errors import LabError
+from omcore.forwarding import fuse
 from omcore.host.sensors.node_limits import LAB_HOST
 
 HOST_ROOT = LAB_HOST  # in each host, on its own tmpfs: everything that belongs to that host alone
@@ -131,7 +132,10 @@ def _settings(plan: LabPlan, number: int) -> str:
         f"port = {DEFAULT_PORT}",
         f"peers = [{peers}]",
     )
-    return "".join(f"{line}\n" for line in (*own, *plan.settings))
+    lines = [*own, *plan.settings]
+    if not fuse.may_mount() and not any(line.startswith("own_paths") for line in lines):
+        lines.append('own_paths = ["/tmp", "/var/tmp"]')  # or no host could take another's jobs
+    return "".join(f"{line}\n" for line in lines)
 
 
 def engine_socket(env: Mapping[str, str]) -> str:

@@ -51,6 +51,10 @@ class FileOutput:
         """Whether further calls must wait for `omview run`."""
         return len(self._steps) >= _MOST_STEPS * pieces.STEP.size or len(self._stream.kept) > 4 * WINDOW
 
+    def continue_at(self, position: int, size: int) -> None:
+        """Take over a file that the job has written itself so far."""
+        self._at, self._position, self._size = self.written, size if self.appends else position, size
+
     def seek(self, position: int) -> None:
         """Let the next write begin at this byte of the file."""
         if position != self.position and not self.appends:

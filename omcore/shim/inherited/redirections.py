@@ -1,12 +1,14 @@
 """What the caller of `omview run` has redirected the job's standard streams to.
 
 The job has an input file itself if its node can open that (`named_files.py`), and so an output in which it needs
-no common position.  All else is forwarded: the job has a pipe, and only `omview run` touches the caller's file.
+no common position.  At home it shares the others with its caller (`shared_outputs.py`).
+All else is forwarded: the job has a pipe, and only `omview run` touches the caller's file.
 `trapped/seeks.py` answers the calls that a pipe would refuse.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from collections.abc import Callable
@@ -14,10 +16,12 @@ from typing import Protocol
 
 from omcore.capture.saved_streams import OutputName, SavedRedirections
 from omcore.protocol import pieces
+from omcore.shim.inherited import shared_outputs
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.named_files import NamedFiles
 from omcore.shim.inherited.repetition import NEVER
 from omcore.shim.inherited.shared_input import CountedInput, FileInput
+from omcore.shim.inherited.shared_outputs import SharedOutput
 from omcore.shim.inherited.stream_locks import StreamLocks
 from omcore.shim.job_input import Input
 from omcore.shim.job_output import Stream
@@ -51,10 +55,11 @@ class Redirections:
         self.lockable: list[int] = []  # the descriptors above 2 whose locks `omview run` takes
         self._input: CountedInput | None = None
         self._outputs: list[FileOutput] = []
+        self._shared: list[SharedOutput] = []
         self._told: set[int] = set()
         self._give_up = NEVER
 
-    def begin(self, wanted: StartRedirections) -> None:
+    def begin(self, wanted: StartRedirections, at_home: bool) -> None:
         """Set them up before the job starts."""
         relay, files = self._relay, {one.number: one for one in wanted.files}
         self.named.open(wanted.named)
@@ -74,6 +79,36 @@ class Redirections:
             if (file := files.get(number)) and (stream := relay.streams.get(name)):
                 self._outputs.append(FileOutput(stream, number, file.position, file.size, file.appends))
                 self.names.append(OutputName(file.number, file.path, file.inode, file.is_near))
+        if at_home and wanted.shared:
+            with contextlib.suppress(OSError):  # they are forwarded
+                self._share_outputs(wanted)
+
+    def _share_outputs(self, wanted: StartRedirections) -> None:
+        ends, outputs = self._relay.job_fds, {one.number: one for one in self._outputs}
+        inodes = {one.number: one.inode for one in wanted.files}
+        if not set(wanted.shared) <= outputs.keys():
+            return
+        files = shared_outputs.receive(wanted.shared_at, [inodes[number] for number in wanted.shared])
+        for number, file in zip(wanted.shared, files, strict=True):
+            self._shared.append(SharedOutput(file, os.dup(ends[number]), outputs[number]))
+            for end in (1, 2) if self.joined else (number,):
+                os.dup2(file, ends[end], inheritable=False)
+
+    @property
+    def shares_outputs(self) -> bool:
+        """Whether the job has descriptors of its caller, which no dump can save."""
+        return bool(self._shared)
+
+    def forward_shared_outputs(self) -> None:
+        """Give the stopped job pipes in their place; raises OSError or SeizeError."""
+        for output in self._shared:
+            output.forward()
+        self.close_shared_outputs()
+
+    def close_shared_outputs(self) -> None:
+        """Leave them to the job."""
+        while self._shared:
+            self._shared.pop().close()
 
     def _replace_input(self, entry: CountedInput) -> None:
         os.close(self._relay.input.handle)

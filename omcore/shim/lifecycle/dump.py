@@ -102,6 +102,7 @@ class Dumper:
 
     def copy_ahead(self, call: ImagesCall) -> None:
         """Begin to copy the running job's memory ahead of the dump."""
+        self.forward_shared_outputs()
         images = self._files.open_images(call)
         try:
             self.rounds.begin(images)
@@ -117,6 +118,11 @@ class Dumper:
             self._quick = syscalls.loose_tmpfs("/run", "huge=within_size,mode=700")
             syscalls.send_fds(stream.fileno(), [self._quick])
         self._engine.succeed(call)
+
+    def forward_shared_outputs(self) -> None:
+        """Replace the descriptors of its caller that the job has, since CRIU cannot save those."""
+        if (relay := self._job.relay) and relay.redirections.shares_outputs:
+            self._freezer.while_stopped(relay.redirections.forward_shared_outputs)
 
     def _take_quick(self) -> int:
         quick, self._quick = self._quick, -1
@@ -164,7 +170,7 @@ class Dumper:
             )
         if not any(task.pid == root and task.state not in "ZX" for task in found):
             raise Refused("the job has just ended")
-        has_ours = self._job.tracer.trap or self._recording.seeks
+        has_ours = self._job.tracer.trap or self._recording.notices
         if has_ours and criu_calls.filtered([task for task in found if not task.ended]):
             raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
         counts = pod_processes.system_v(root)
@@ -178,6 +184,7 @@ class Dumper:
         job, freezer = self._job, self._freezer
         self._refuse_short_locks(call, short_lock=True)
         self._check(call)
+        self.forward_shared_outputs()
         with Transaction(job.tell_user) as dump:
             if call.scratch:
                 self._files.look_ahead(dump, call)

@@ -66,8 +66,8 @@ class UsedFiles:
         look_ahead(self.scratch.apart, self._wanted(call))
 
     def _wanted(self, call: protocol.DumpCall) -> TempSelection:
-        selection = call.scratch or protocol.Selection()
-        wanted = TempSelection(selection.elsewhere, selection.since, selection.others, call.older)
+        selection = call.scratch or protocol.Scratch()
+        wanted = TempSelection(selection.elsewhere, selection.since, selection.others)
         wanted.listings = self._listings
         return wanted
 

@@ -199,6 +199,8 @@ class Job:
         self.use.close(self.tasks() if self.leftovers.killed or self.leftovers.daemons else [])
         if self.phase == "running":
             self.phase = "ended"
+        if self.relay:
+            self.relay.redirections.close_shared_outputs()
         if self.leftovers.daemons and self.relay:
             end_outputs(self.relay)
         else:

@@ -78,12 +78,11 @@ class Parts:
             why = "as for checkpoints or a second run, which holds its processes on one node"
             raise Refused(f"its job's calls on files are watched, {why}", "Move all of the job.")
         if self._job.forwarder.pid:
-            hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
-            raise Refused("it belongs to a worker that has left its own job", hint)
+            raise Refused("it belongs to a worker that has left its own job", "Move all of that part.")
         if call.worker and self._job.tracer.minds_processor:
             raise Refused(*TRACED_WORKER)
         if self._memory.leases.files and not call.worker:
-            raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
+            raise Refused("it would get a copy of /dev/shm, which workers share", "Move all of the job.")
         if call.worker and not self.senders:  # else after the last of them, which may hold processes
             self._prepare_ancestors([call.root])
         self._criu.fetch_kdat()

@@ -33,7 +33,7 @@ from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.parts import Parts
 from omcore.shim.lifecycle.pause import Pause
 from omcore.shim.lifecycle.reaper import Reaper
-from omcore.shim.lifecycle.recording import Recording
+from omcore.shim.lifecycle.recording import Recording, guards_acls
 from omcore.shim.lifecycle.restore import Restorer
 from omcore.shim.lifecycle.series import HARMLESS_CALLS, Series
 from omcore.shim.lifecycle.worker import WorkerCalls
@@ -61,14 +61,13 @@ from omcore.shim.protocol import (
 from omcore.shim.safeguards import confirm
 from omcore.shim.side_socket import SideSocket
 from omcore.shim.stdio import Relay
+from omcore.shim.trapped.appends import is_appending
 from omcore.shim.trapped.home_calls import HomeCalls
-from omcore.shim.trapped.home_rules import HomeRules
-from omcore.shim.trapped.tripwires import Tripwires
 from omcore.shim.undo_log.remains import Remains
 
 _BLOCKED = 32  # the field of /proc/PID/stat
 _NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
-_STOP_THE_JOB = ("dump", "ahead", "part", "pause")
+_STOP_THE_JOB = ("dump", "ahead", "part", "pause", "forward_outputs")
 
 
 class Pod:
@@ -85,8 +84,7 @@ class Pod:
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), SideSocket(side))
         job.daemons = Daemons(lock)
         if hardening.home and hardening.away and os.uname().machine == "x86_64":
-            rules = HomeRules(hardening.home, hardening.own_net)
-            job.tracer.home = HomeCalls(rules, Tripwires(hardening.home.in_memory), job.tell_user)
+            job.tracer.home = HomeCalls(hardening.home, hardening.own_net, job.tell_user)
         self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
         self.files = files = UsedFiles(engine, host, hardening)
@@ -117,6 +115,7 @@ class Pod:
             "ahead": ("running", ImagesCall, self.dumper.copy_ahead),
             "quick_images": ("running", Call, self.dumper.quick_images),
             "dump": ("running", DumpCall, self.dumper.begin),
+            "forward_outputs": ("running", Call, self._forward_outputs),
             "part": ("running", PartCall, self.parts.send_off),
             "deputies": ("running", DeputiesCall, self._deputies),
             "calls": ("running", Call, worker.connect),
@@ -172,6 +171,8 @@ class Pod:
         if run.task:
             if self.job.tracer.home:
                 pod_processes.note_own_filters(None)  # or the note would count as a leftover of the first task
+            elif guards_acls():
+                os.makedirs(pod_processes.SEEKS_NOTE, exist_ok=True)  # likewise
             self.series.open(run)
         self._run(call, run)
         faults.point("start.running")
@@ -189,13 +190,14 @@ class Pod:
         if self.freezer.lease.guarded:
             confirm(call, "leased")
         self.files.before_start(run)
+        self._serve_appends(run)
         run = exec.without_line(run)
         relay = Relay(list(run.tty))
         if relay.pty:
             relay.pty.resize(run.rows, run.cols)
             relay.pty.apply(run.term)
         if redirections := run.redirections:
-            relay.redirections.begin(redirections)
+            relay.redirections.begin(redirections, at_home=not self._hardening.away)
             confirm(call, "run.redirections")
         if run.first:
             pod_processes.count_from((run.outer_pid or run.first) - 1)
@@ -209,7 +211,8 @@ class Pod:
         assert self._starter is not None
         is_like_last = self.series.task and not relay.redirections.needs_trap
         trap = self.job.calls.filter_for_next_task() if is_like_last else b""
-        pid, number, step, subject = self._starter.start(run, relay, stopped, trap)
+        notices = self.recording.trap_for_start(run, relay)
+        pid, number, step, subject = self._starter.start(run, relay, stopped, trap, notices)
         if run.outer_pid:
             pod_processes.count_from(run.first)
         relay.close_job_ends()
@@ -223,8 +226,8 @@ class Pod:
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         is_batch_script = any(one.kind == "script" for one in run.descriptors)  # which ends the rest, as in Slurm
         self.job.leftovers = Leftovers(not is_batch_script, self.job.leftovers.spares_daemons)
-        if not trap:
-            self.recording.trap_calls()
+        if is_trapped and not trap:
+            self.recording.trap_calls(is_recorded=bool(run.checkpoints or since_ns))
         if run.checkpoints:
             self.recording.trap([])
         if since_ns:
@@ -236,9 +239,25 @@ class Pod:
             self.freezer.wake_new_job()
         self.engine.succeed(call)
 
+    def _serve_appends(self, run: JobStart) -> None:
+        """Prepare the files that a start opens for appending, since no trap is set yet."""
+        if (home := self.job.tracer.home) is None:
+            return
+        named = run.redirections.named if run.redirections else ()
+        home.appends.serve(one.path for one in named if is_appending(one.flags))
+        for one in run.descriptors:
+            if one.kind == "path" and is_appending(one.flags):
+                home.appends.serve([one.path])
+            elif one.kind == "output" and one.append:
+                home.appends.serve_output(os.path.realpath(os.path.join(run.cwd, one.path)), run.umask)
+
     def _address(self, call: AddressCall) -> None:
         pod_interface.configure(call.address, call.gateway)
         self.job.leftovers.spares_daemons = False  # another job gets the address next
+        self.engine.succeed(call)
+
+    def _forward_outputs(self, call: Call) -> None:
+        self.dumper.forward_shared_outputs()
         self.engine.succeed(call)
 
     def _tap(self, call: Call) -> None:

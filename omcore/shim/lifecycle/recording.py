@@ -18,8 +18,10 @@ from omcore.shim import answers
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
-from omcore.shim.protocol import RecordCall
+from omcore.shim.protocol import JobStart, RecordCall
+from omcore.shim.stdio import Relay
 from omcore.shim.trapped import deputy_files
+from omcore.shim.trapped.notifying_trap import NotifyingTrap
 from omcore.shim.trapped.seeks import Seeks
 from omcore.shim.undo_log import recorder, records, segment_writer
 from omcore.shim.undo_log.recorder import Recorder
@@ -47,6 +49,11 @@ ENTRY = OptionalEntry("undo_log", Recorded)
 _REMAINS = OptionalEntry("remains", SavedRemains)
 
 
+def guards_acls() -> bool:
+    """Return whether this pod needs `trapped/access_lists.py`, and can have it."""
+    return os.geteuid() != 0 and os.uname().machine == "x86_64"
+
+
 class Recording:
     """The undo log of the pod's job.  A job that cannot have one runs without it."""
 
@@ -55,23 +62,33 @@ class Recording:
         self._has_view = has_view
         self._room = 0
         self._remains: Remains | None = None
-        self.seeks: Seeks | None = None  # if they notify the shim
+        self.notices: NotifyingTrap | None = None
 
-    def trap_calls(self) -> None:
-        """Trap the stopped job's calls that may need its home, and its seeks, where that is needed and possible."""
+    def trap_for_start(self, run: JobStart, relay: Relay) -> NotifyingTrap | None:
+        """Return the trap that a job at home can set itself, if it needs one for its ACLs and nothing else."""
+        is_traced = self._job.tracer.home or run.checkpoints or run.remains_since_ns
+        if is_traced or relay.redirections.needs_trap or not guards_acls():
+            return None
+        self.notices = self.notices or NotifyingTrap(None, guards_acls=True)
+        return self.notices
+
+    def trap_calls(self, is_recorded: bool) -> None:
+        """Give the stopped job the filter that it needs, if possible.  `is_recorded`: `trap` follows."""
         job = self._job
         home = None if job.forwarder.pid else job.tracer.home  # a worker has a filter of its own
         relay = job.relay if job.relay and job.relay.redirections.needs_trap else None
-        if not (home or relay) or not recorder.can_trap(pids := [task.pid for task in job.tasks() if not task.ended]):
+        for_acls = guards_acls() and not (is_recorded or job.forwarder.pid)  # their filters have those calls
+        pids = [task.pid for task in job.tasks() if not task.ended]
+        if not (home or relay or for_acls) or not recorder.can_trap(pids):
             return
         seeks = Seeks(relay, self._missed_truncation, self._has_view) if relay else None
         if seeks:
             seeks.write_note()
         if home:
             job.calls.trap_away(pids, home, seeks)
-        elif seeks:
-            self.seeks = seeks
-            seeks.install(pids)
+        else:
+            self.notices = NotifyingTrap(seeks, for_acls)
+            self.notices.install(pids)
 
     def _missed_truncation(self) -> None:
         if found := self._job.calls.recorder:
@@ -163,18 +180,19 @@ class Recording:
         if (home := self._job.tracer.home) and not self._job.forwarder.pid:  # a worker has its job's /dev/shm
             restore.on_rollback("the names of its home's /dev/shm", home.tripwires.remove_all)
             home.tripwires.lay()
-        self.trap_calls()
-        if (files := deputy_files.ENTRY.read(saved)) and self._job.relay:
+        files, recorded, remains = deputy_files.ENTRY.read(saved), ENTRY.read(saved), _REMAINS.read(saved)
+        self.trap_calls(is_recorded=bool(files or recorded or remains))
+        if files and self._job.relay:
             self._job.calls.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
-        if (recorded := ENTRY.read(saved)) or files:
+        if recorded or files:
             self.trap(recorded.temporary if recorded else [])
-        if remains := _REMAINS.read(saved):
+        if remains:
             self.watch(Remains.load(remains))
 
     def _forget(self) -> None:
-        if self.seeks:
-            self.seeks.close()
-        self._remains = self.seeks = None
+        if self.notices:
+            self.notices.close()
+        self._remains = self.notices = None
         self._job.calls.forget()
 
     def resume(self, saved: dict[str, Any]) -> None:

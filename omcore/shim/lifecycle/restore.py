@@ -137,6 +137,8 @@ class Restorer:
         confirm(call, "free_bytes")  # only a streamed job can exceed it
         carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
         carried.on_discard(restore)
+        if job.tracer.home and not call.stand_ins:
+            job.tracer.home.appends.serve_image(images)
         self._prepare_locks(restore, images, saved)
         restore.on_rollback("its server", job.forwarder.end)
         restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)

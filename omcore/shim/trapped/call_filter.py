@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import os
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory.calls_inside import AgentSession
@@ -11,7 +12,7 @@ from omcore.capture.tracing.agent import OWN_CALL, PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import kernel, procfs, seccomp
 from omcore.host.linux.call_numbers import X86_64, X86_64_RANGES
 from omcore.host.linux.syscalls import LibraryCall
-from omcore.shim.trapped import table
+from omcore.shim.trapped import access_lists, table
 
 OF_I386 = 1
 """What the tracer finds as the message of a stop, if the call has the numbers of 32-bit programs."""
@@ -31,6 +32,8 @@ def build(action: int, outputs: list[int], paths: bool) -> bytes:
     rows = {name: on_outputs if kind == table.ON_OUTPUT else when for name, (kind, when) in table.TRAPPED.items()}
     if outputs:
         rows["lseek"] = on_outputs + table.TO_AN_END
+    if os.geteuid():
+        rows |= access_lists.AWAY
     if paths:
         rows |= {name: when for name, (_, _, when) in table.ON_PATHS.items()}
     return for_calls(action, rows)
@@ -79,6 +82,13 @@ def call_that_sets(code: bytes) -> LibraryCall:
     address = ctypes.cast(ctypes.c_char_p(code), ctypes.c_void_p).value
     assert address is not None
     return "syscall", X86_64["seccomp"], seccomp.SET_FILTER, _FLAGS, seccomp.program(code, address)
+
+
+@functools.cache
+def call_that_listens(code: bytes) -> LibraryCall:
+    """Like `call_that_sets`, for a filter that notifies.  The call returns the descriptor for its notifications."""
+    name, number, operation, _, program = call_that_sets(code)
+    return name, number, operation, LISTENING, program
 
 
 def install_in_all(pids: list[int], code: bytes) -> None:

@@ -17,6 +17,8 @@ _NO_CALL, _LONGEST_PATH, _LONGEST_ADDRESS, _MOST_LINKS = 2**64 - 1, 4096, 128, 4
 
 RUNS, RUNS_TO_ITS_END, WAITS, IS_POSTPONED = range(4)
 """What the tracer does with a caller: resume it, also stop it behind the call, await the deputy, or try again later."""
+HELD = -1
+"""In the place of an error number: the call must not be made yet."""
 DeputyCall = list[str | int | bytes]
 """The name of a call in `forwarding/call_connection.py`, and its arguments."""
 

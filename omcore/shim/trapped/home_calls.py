@@ -6,32 +6,20 @@ its signals.  At home nothing is trapped, and the call just runs.  This pod hear
 
 from __future__ import annotations
 
-import errno
 import itertools
 import os
 import time
 from collections.abc import Callable
 
-from omcore.protocol.home_needs import HomeAnswer, HomeNeed, HomeQuestion, Kind
+from omcore.host.linux import seccomp
+from omcore.protocol.home_needs import HomeAnswer, HomeNeed, HomeQuestion
+from omcore.shim.home_root import HomeRoot
+from omcore.shim.trapped import access_lists, call_filter
+from omcore.shim.trapped.appends import Appends
+from omcore.shim.trapped.caller import HELD, Caller
 from omcore.shim.trapped.home_rules import HomeRules
 from omcore.shim.trapped.tripwires import Tripwires
 
-HELD = -1
-"""In the place of an error number: the call must not be made yet."""
-_ERRORS: dict[Kind, int] = {
-    "socket": errno.ECONNREFUSED,
-    "abstract": errno.ECONNREFUSED,
-    "tcp": errno.ECONNREFUSED,
-    "udp": errno.ECONNREFUSED,
-    "pipe": errno.EACCES,
-    "lock": errno.ENOLCK,
-    "watch": errno.ENOSPC,
-    "keys": errno.EACCES,
-    "memory": errno.EACCES,
-    "memory lock": 0,  # HDF5 locks each file that it writes, also in a job with a GPU
-    "mapping": 0,  # home ends the job if two machines change the same bytes
-}
-"""With what each kind of call fails if the job cannot return.  All can happen on any machine."""
 _GIVEN_UP_S = 1.0  # a thread that has not tried again for so long has left its call, as by a timeout
 _BELIEVED_S = 5.0
 _MOST_TOLD = 20
@@ -49,8 +37,11 @@ class _Wait:
 class HomeCalls:
     """The held calls of one pod.  `tell_user` writes a line to the job's standard error."""
 
-    def __init__(self, rules: HomeRules, tripwires: Tripwires, tell_user: Callable[[str], None]) -> None:
-        self.rules, self.tripwires, self._tell_user = rules, tripwires, tell_user
+    def __init__(self, home: HomeRoot, own_net: bool, tell_user: Callable[[str], None]) -> None:
+        self.rules = HomeRules(home, own_net)
+        self.tripwires = Tripwires(home.in_memory)
+        self.appends = Appends(home, self.error_for)
+        self._tell_user = tell_user
         self.has_job = True  # False: only its daemons are left, which cannot move
         self._serials = itertools.count(int.from_bytes(os.urandom(6)))  # unlike any of an earlier pod
         self._waits: dict[int, _Wait] = {}  # by thread, the oldest first
@@ -58,12 +49,21 @@ class HomeCalls:
         self._silent_until: dict[HomeNeed, float] = {}  # UDP ports; asking for each datagram would take too long
         self._told: set[HomeNeed] = set()
 
+    def rows(self) -> dict[str, seccomp.Condition]:
+        """Return the calls to trap on this node."""
+        return call_filter.joined(self.rules.rows(), self.appends.rows(), access_lists.AWAY if os.geteuid() else {})
+
+    def error_of(self, caller: Caller) -> int:
+        """Like `error_for`, for a thread in front of a trapped call."""
+        error = self.error_for(caller.thread, self.rules.need(caller))
+        return error or self.appends.error_of(caller, self.rules.leaves_alone)
+
     def error_for(self, thread: int, need: HomeNeed | None) -> int:
         """Return the error with which a call fails, 0 if it may run, or `HELD`."""
         if need is None:
             return 0
         if not self.has_job:
-            return 0 if need.depends_on_listener else _ERRORS[need.kind]
+            return 0 if need.depends_on_listener else need.error
         now = time.monotonic()
         if now < self._silent_until.get(need, 0.0):
             return 0
@@ -80,7 +80,7 @@ class HomeCalls:
         return self._refuse(need, wait.answer.obstacle) if wait.answer.obstacle else 0
 
     def _refuse(self, need: HomeNeed, obstacle: str) -> int:
-        error = _ERRORS[need.kind]
+        error = need.error
         if error and need not in self._told and len(self._told) < _MOST_TOLD:
             self._told.add(need)
             self._tell_user(f"only at its home can the job {need.words}, so that fails. {obstacle}")

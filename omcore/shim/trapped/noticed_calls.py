@@ -12,8 +12,8 @@ import os
 from omcore.host.linux import ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol.home_needs import LONGEST_SUBJECT, HomeNeed
-from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, X86, TrappedThread
-from omcore.shim.trapped.home_calls import HELD, HomeCalls
+from omcore.shim.trapped.caller import HELD, IS_POSTPONED, RUNS, X86, TrappedThread
+from omcore.shim.trapped.home_calls import HomeCalls
 from omcore.shim.view_calls import ABOUT_KEYS, NOTICE, NOTICE_MARK, NOTICED_ERROR
 
 _PATH_ARGUMENT = {"open": 0, "creat": 0, "openat": 1, "openat2": 1}

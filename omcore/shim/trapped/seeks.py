@@ -1,21 +1,18 @@
 """Answers a job's seeks in the standard streams that stand for its caller's files (`inherited/redirections.py`).
 
-At home the filter notifies the shim, and needs no tracer.  Elsewhere the calls come through `shim/job_calls.py`.
-Every call but flock() is answered at once.  CRIU never sees the filter, and each new pod installs its own.
+At home the calls come through `notifying_trap.py`, and elsewhere through `shim/job_calls.py`.  Every call but flock()
+is answered at once.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import select
-import time
 from collections.abc import Callable
 
-from omcore.capture import failures, pod_processes
-from omcore.capture.kinds.memory.calls_inside import AgentSession
+from omcore.capture import pod_processes
 from omcore.capture.temp_files.home_search import DEPUTY
-from omcore.host.linux import call_trap, ptrace, seccomp
+from omcore.host.linux import call_trap, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.shared_input import FileInput
@@ -26,12 +23,11 @@ _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kin
 _FLOCK, _AT_EMPTY_PATH = X86_64["flock"], 0x1000
 _STATS = {"fstat": [], "newfstatat": [seccomp.bits(3, _AT_EMPTY_PATH)], "statx": [seccomp.bits(2, _AT_EMPTY_PATH)]}
 _MOST_WRITTEN = 16 << 20
-_BURST_S, _PAUSE_S = 0.01, 0.001
 _LARGEST = 1 << 62
 
 
 class Seeks:
-    """The trap of one job.  `ready` becomes readable when `serve` has work.
+    """The seeks of one job.
 
     `truncates` is called when an ftruncate() of another file runs, which this filter hides from that of the undo log.
     `has_view`: the job is away from its home's files, and would come to depend on them by a look at its output there.
@@ -47,8 +43,6 @@ class Seeks:
             name.number: stream_stats.of_output(name.path if name.is_near or not has_view else "", name.inode)
             for name in relay.redirections.names
         }
-        self._listeners: set[int] = set()
-        self.ready = select.epoll()
 
     @property
     def takes_calls(self) -> bool:
@@ -66,44 +60,10 @@ class Seeks:
             if not (isinstance(file, FileOutput) and file.appends):
                 os.makedirs(f"{pod_processes.SEEKS_NOTE}/{link}", exist_ok=True)
 
-    def install(self, pids: list[int]) -> None:
-        """Give the stopped processes a filter that notifies the shim."""
-        code = call_filter.for_only(seccomp.NOTIFY, self.rows())
-        try:
-            for pid in pids:
-                with AgentSession(pid) as agent:
-                    listener = pod_processes.borrow(pid, call_filter.install(agent, code, listens=True))
-                self.ready.register(listener, select.POLLIN)
-                self._listeners.add(listener)
-        except (ptrace.SeizeError, OSError, ValueError) as error:
-            failures.log(f"its seeks cannot be trapped: {error}")
-
-    def serve(self) -> None:
-        """Answer the calls that wait, and those that follow at once: a shell seeks after each line that it reads."""
-        until = time.monotonic() + _BURST_S
-        while time.monotonic() < until and self.takes_calls and (ready := self.ready.poll(_PAUSE_S)):
-            self._serve([listener for listener, _ in ready])
-
-    def let_pass(self) -> None:
-        """Leave the calls that wait to the kernel.  They are those of daemons, whose job has ended."""
-        self._serve([listener for listener, _ in self.ready.poll(0)], answers=False)
-
-    def _serve(self, listeners: list[int], answers: bool = True) -> None:
-        for listener in listeners:
-            try:
-                call = call_trap.take(listener)
-            except EOFError:
-                self._listeners.remove(listener)
-                self.ready.unregister(listener)
-                os.close(listener)
-                continue
-            if not call or (answers and self.takes(call)):
-                continue
-            try:
-                if answers and _NAMES.get(call.number) == "ftruncate":
-                    self._truncates()
-            finally:
-                call.finish()
+    def passes(self, call: call_trap.OpenCall) -> None:
+        """Note a call that `takes` has left to the kernel."""
+        if _NAMES.get(call.number) == "ftruncate":
+            self._truncates()
 
     def is_for(self, call: call_trap.OpenCall) -> bool:
         """Return whether `rows` has calls of this kind."""
@@ -164,11 +124,9 @@ class Seeks:
         except OSError:
             return None
 
-    def close(self) -> None:
-        """Drop the trap of a copy that never ran."""
-        while self._listeners:
-            os.close(self._listeners.pop())
-        self.ready.close()
+    @staticmethod
+    def remove_note() -> None:
+        """Undo `write_note` for a copy that never ran."""
         if os.path.exists(pod_processes.SEEKS_NOTE):
             for link in os.listdir(pod_processes.SEEKS_NOTE):
                 os.rmdir(f"{pod_processes.SEEKS_NOTE}/{link}")

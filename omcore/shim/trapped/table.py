@@ -87,6 +87,16 @@ CREATING: dict[str, Condition] = {
     "openat": [[bits(2, os.O_CREAT | os.O_RDWR)]],
 }
 """Trapped as well on a node with network file systems, to know which mapped files there are the job's own."""
+APPENDING: dict[str, Condition] = {
+    "open": [[bits(1, os.O_APPEND)]],
+    "openat": [[bits(2, os.O_APPEND)]],
+    "openat2": ALWAYS,
+}
+CHANGING_NAMES: dict[str, Condition] = {
+    **dict.fromkeys(("unlink", "rename", "renameat", "renameat2", "link", "linkat"), ALWAYS),
+    "unlinkat": [[within(2, 0, 0)]],
+}
+"""These two are for `appends.py`."""
 ABOUT_TRAPS: dict[str, Condition] = {
     "ptrace": ALWAYS,
     "clone": [[bits(0, _CLONE_UNTRACED)]],

@@ -20,11 +20,11 @@ from omcore.forwarding.worker_state import (
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.stdio import Relay
-from omcore.shim.trapped import call_filter, table
-from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, DeputyCall, TrappedThread
+from omcore.shim.trapped import access_lists, call_filter, table
+from omcore.shim.trapped.caller import HELD, IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, DeputyCall, TrappedThread
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.distant import Distant
-from omcore.shim.trapped.home_calls import HELD, HomeCalls
+from omcore.shim.trapped.home_calls import HomeCalls
 from omcore.shim.trapped.network_paths import NetworkPaths, NetworkUse
 from omcore.shim.trapped.outputs import Outputs
 from omcore.shim.trapped.relatives import Relatives
@@ -42,7 +42,7 @@ class TrappedCalls:
         self.ready = select.epoll()  # readable when `serve` has work
         self.ready.register(forwarder.errands, select.POLLIN)
         self._root, self._forwarder = root, forwarder
-        self._names = {X86_64[name]: name for name in (*table.TRAPPED, *table.ON_PATHS)}
+        self._names = {X86_64[name]: name for name in (*table.TRAPPED, *table.ON_PATHS, *access_lists.AWAY)}
         self._relatives = Relatives(root, saved.group)
         self._outputs = Outputs(relay, saved.outputs)
         self._descriptors = self._outputs.descriptors(pod_processes.pids())
@@ -62,6 +62,10 @@ class TrappedCalls:
         self._at_end: dict[int, Callable[[], None]] = {}
         self._restarts: dict[int, int] = {}
 
+    def _is_forwarded(self, path: str) -> bool:
+        """Return whether the worker's server has a path, which the shim must not wait for."""
+        return is_in_view(path) and not self._forwarder.places.lender
+
     def _filter(self, action: int) -> bytes:
         return call_filter.build(action, self._descriptors, paths=self._forwarder.flags is not None)
 
@@ -69,7 +73,7 @@ class TrappedCalls:
         """Give the restored, stopped processes the filter; raises SeizeError or OSError.  `home`: if they are away."""
         self._home = home
         if home:
-            home.rules.leaves_alone = lambda path: is_in_view(path) and not self._forwarder.places.lender
+            home.rules.leaves_alone = self._is_forwarded
         if not all(map(call_filter.fits, pids)):
             raise ptrace.SeizeError("one of its processes cannot be given a seccomp filter")
         os.mkdir(pod_processes.TRAP_NOTE)
@@ -90,8 +94,11 @@ class TrappedCalls:
     def enters(self, thread: int, holding: bool) -> int:
         """Handle a thread in front of a trapped call.  `holding`: the tracer is stopping the worker."""
         caller = TrappedThread(thread, self._names)
+        if (result := access_lists.result_of(caller, self._is_forwarded)) is not None:
+            caller.answer(result)
+            return RUNS
         if caller.name and caller.name not in table.TRAPPED:
-            return self._use_paths(caller)
+            return self._use_paths(caller) if (verdict := self._for_home(caller)) is None else verdict
         kind = table.TRAPPED[caller.name][0] if caller.name else table.RETURNS
         if caller.name == "clone" and caller.arguments[0] & table.NEW_NAMESPACES:
             kind = table.RETURNS
@@ -195,9 +202,9 @@ class TrappedCalls:
 
     def _for_home(self, caller: TrappedThread) -> int | None:
         """Hold or refuse a call that only the job's home can serve; None for any other."""
-        if self._home is None or caller.name not in table.FOR_HOME:
+        if self._home is None:
             return None
-        error = self._home.error_for(caller.thread, self._home.rules.need(caller))
+        error = self._home.error_of(caller)
         if error == HELD:
             caller.postpone()
             return IS_POSTPONED

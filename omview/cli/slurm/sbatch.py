@@ -47,8 +47,7 @@ def main(words: list[str]) -> int:
     wanted = needs.BatchNeeds(given)
     caller = _caller(given)
     if inside_job():
-        variables = (f"{name}={value}" for name, value in caller.env.items())
-        copied_tmp.check_not_needed(caller.cwd, variables, [*given.rest[1:], *(value for _, value in given.pairs)])
+        copied_tmp.check_directory(caller.cwd)
     number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, caller))
     if "quiet" not in given:
         print(number if "parsable" in given else f"Submitted batch job {number}", flush=True)

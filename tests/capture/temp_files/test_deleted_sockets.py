@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.temp_files.file_state import FileState
-from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.put_back import PutBack
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM, socket.SOCK_SEQPACKET])
@@ -17,7 +17,7 @@ def test_a_socket_that_was_bound_again_is_removed_only_when_it_is_closed(kind):
         with socket.socket(socket.AF_UNIX, kind) as server:
             server.bind(str(path))
             history = {str(path): [FileState.of(path.stat().st_mode, 0, 1, 0, 0)]}
-            Merge(-1, [], history).run()
+            PutBack(-1, [], history).run()
             assert path.exists()
-        Merge(-1, [], history).run()
+        PutBack(-1, [], history).run()
         assert not path.exists()

@@ -16,7 +16,7 @@ import pytest
 
 from omcore.capture.kinds.descriptors import inotify
 from omcore.capture.temp_files.home_search import PLACES
-from omcore.errors import CheckpointFailed
+from omcore.errors import CheckpointFailed, OmError
 from omcore.preflight import unopened_paths
 from omcore.preflight.preflight import examine, judge
 from omcore.shim.protocol import Scratch
@@ -72,10 +72,12 @@ class Trip:
         other = await self._here.pod(lambda event: None)
         images = self._here.images()
         await self._job.pod.dump(images, 60, scratch=Scratch(apart, self._since, self.others))
-        await other.restore(images, 60)
-        await other.retire()
-        await self._job.pod.undo()
-        shutil.rmtree(images)
+        try:
+            await other.restore(images, 60)
+        finally:
+            await other.retire()
+            await self._job.pod.undo()
+            shutil.rmtree(images)
 
     async def ask(self, line: str) -> str:
         """Have it run a line of shell; what that prints."""
@@ -124,25 +126,21 @@ async def test_back_home_its_files_take_their_places(place: Path) -> None:
         assert (place / "grows").read_text() == "one\ntwo\nthree\n"
 
 
-async def test_what_was_changed_at_home_meanwhile_is_kept_beside_the_jobs(place: Path) -> None:
+async def test_a_job_cannot_come_home_while_another_program_s_file_is_in_the_way(place: Path) -> None:
     async with home() as here:
         trip = await setting_out(here)
         await trip.ask(f"cd {place}; echo job > both; echo job > homes; echo job > cleaned; echo job > dropped; cd /")
         await trip.go()
-        await trip.ask(f"cd {place}; echo away > both; echo away > made; rm dropped; cd /")
-        for name in ("both", "homes", "made", "dropped"):
+        await trip.ask(f"cd {place}; echo away > both; rm dropped; cd /")
+        for name in ("both", "homes", "dropped"):
             (place / name).write_text("home")
         (place / "cleaned").unlink()
+        with pytest.raises(OmError, match=f"another program has changed {place}/both: rename that one first"):
+            await trip.turn_back(apart=())
+        (place / "both").rename(place / "renamed")
         await trip.go(apart=())
         read = {name: (place / name).read_text() for name in os.listdir(place)}
-        assert read == {
-            "both": "away\n", "both.home": "home", "made": "away\n", "made.home": "home",
-            "homes": "home", "dropped": "home",
-        }  # fmt: skip
-        assert sorted(trip.told) == [
-            f"{place}/both was changed here while the job was away: that one is {place}/both.home now",
-            f"{place}/made is here too, and the job made its own: that one is {place}/made.home now",
-        ]
+        assert read == {"both": "away\n", "renamed": "home", "homes": "home", "dropped": "home"}
 
 
 async def test_a_move_home_that_is_taken_back_loses_nothing(place: Path) -> None:

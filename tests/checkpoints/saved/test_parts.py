@@ -22,9 +22,19 @@ pytestmark = workers.MARKS
 long = pytest.mark.long
 
 
-async def with_child(ash, birch, work, program, tmp="copy"):
+@pytest.fixture
+def kind():
+    return "plain"
+
+
+@pytest.fixture(autouse=True)
+def parts_of_that_kind(kind, monkeypatch):
+    workers.parts_leave_as(kind, monkeypatch)
+
+
+async def with_child(ash, birch, work, program):
     await meet(ash, birch)
-    command = ["env", f"OMVIEW_TMP={tmp}", sys.executable, "-Suc", f"import os, sys, time; print()\n{program}"]
+    command = [sys.executable, "-Suc", f"import os, sys, time; print()\n{program}"]
     setup = (
         f"import subprocess as s; child = s.Popen({command}, stdin=-1, stdout=-1, stderr=-3); child.stdout.readline()"
     )
@@ -33,11 +43,11 @@ async def with_child(ash, birch, work, program, tmp="copy"):
     return job
 
 
-@pytest.mark.parametrize("tmp", long_except(["live", "copy"], "live"))
-async def test_bytes_that_are_under_way_both_ways_arrive_once(ash, birch, work, tmp):
+@pytest.mark.parametrize("kind", long_except(["live", "plain"], "live"))
+async def test_bytes_that_are_under_way_both_ways_arrive_once(ash, birch, work):
     """Nobody reads the child's output, so every buffer between the two is full."""
     echo = "while data := os.read(0, 5000): sys.stdout.buffer.write(data)\nsys.exit(5)"
-    job = await with_child(ash, birch, work, echo, tmp)
+    job = await with_child(ash, birch, work, echo)
     await job.do("len(data := os.urandom(6 << 20))")
     await job.do(
         "__import__('threading').Thread(target=lambda: (child.stdin.write(data), child.stdin.close())).start()"

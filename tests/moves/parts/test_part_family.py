@@ -122,7 +122,7 @@ SCENES = {"late_child": LATE_CHILD, "stops": STOPS, "to_parent": TO_PARENT, "cle
 
 @pytest.mark.parametrize("upset", [False, pytest.param(True, marks=pytest.mark.long)], ids=["calm", "upset"])
 @pytest.mark.parametrize("scene", SCENES)
-async def test_it_is_as_in_a_plain_run(root, ash, birch, scene, upset):
+async def test_it_is_as_in_a_plain_run(root, ash, birch, scene, upset, monkeypatch):
     plain, spread = root / "plain", root / "spread"
     plain.mkdir()
     spread.mkdir()
@@ -132,8 +132,9 @@ async def test_it_is_as_in_a_plain_run(root, ash, birch, scene, upset):
     (plain / "on").touch()
     assert await (await asyncio.create_subprocess_exec(*words, plain)).wait() == 0
     await pair(ash, birch)
-    tmp = "copy" if scene == "stops" else ""  # a stopped deputy does not serve a live /tmp
-    started = await ash.client.start(spec("env", f"OMVIEW_TMP={tmp}", *words, str(spread), detach=True))
+    if scene == "stops":
+        kit.parts_leave_as("plain", monkeypatch)  # a stopped deputy does not serve a live /tmp
+    started = await ash.client.start(spec(*words, str(spread), detach=True))
     await until((spread / "child").exists)
     part = await ash.client.move_part(started.job, int((spread / "child").read_text()), "birch")
     (spread / "go").touch()
@@ -150,11 +151,11 @@ async def test_it_is_as_in_a_plain_run(root, ash, birch, scene, upset):
 LIVE = pytest.param("live", marks=kit.needs_forwarding)
 
 
-async def after_its_part(root, ash, birch, tmp, last_words):
+async def after_its_part(root, ash, birch, last_words):
     """Run a job whose part ends with these words, and return what the job has said and its last remark."""
     await pair(ash, birch)
     part = f"until [ -e go ]; do :; done; {last_words} & exit 7"
-    async with job(ash, root, f"cd $1; OMVIEW_TMP={tmp} sh -c '{part}' 2>/dev/null; echo status $?") as made:
+    async with job(ash, root, f"cd $1; sh -c '{part}' 2>/dev/null; echo status $?") as made:
         await until(lambda: made.find(part))
         await ash.client.adopt(made.find(part), "birch")
         home = ash.node.jobs.homes[made.id]
@@ -163,11 +164,12 @@ async def after_its_part(root, ash, birch, tmp, last_words):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("tmp", ["copy", LIVE])
+@pytest.mark.parametrize("kind", ["plain", LIVE])
 @pytest.mark.parametrize("rest", ["(sleep 6; echo whole >result)", 'setsid sh -c "sleep 6; echo whole >result" >&-'])
-async def test_what_a_part_leaves_in_the_background_is_not_killed(root, ash, birch, tmp, rest):
-    assert await after_its_part(root, ash, birch, tmp, rest) == (b"status 7\n", "")
-    if tmp == "copy" and "setsid" in rest:  # these nodes have the same files, so such a daemon outlives the job
+async def test_what_a_part_leaves_in_the_background_is_not_killed(root, ash, birch, kind, rest, monkeypatch):
+    kit.parts_leave_as(kind, monkeypatch)
+    assert await after_its_part(root, ash, birch, rest) == (b"status 7\n", "")
+    if kind == "plain" and "setsid" in rest:  # these nodes have the same files, so such a daemon outlives the job
         await until(lambda: (root / "result").exists() and (root / "result").read_text())
     assert (root / "result").read_text() == "whole\n"
 

@@ -26,7 +26,7 @@ from tests.support.engines.locking import spoil_rehearsals
 from tests.support.engines.parts import SCRIPT, WORKS, job, the_part
 from tests.support.userkit import as_nobody
 from tests.support.waiting import until
-from tests.support.workers.kit import needs_forwarding
+from tests.support.workers.kit import needs_forwarding, parts_leave_as
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, pytest.mark.shares_engines]
 
@@ -124,15 +124,17 @@ async def test_the_reboot_of_its_node_ends_its_job_as_lost(root: Path, ash: Engi
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("tmp", ["copy", pytest.param("live", marks=needs_forwarding)])
-async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine, tmp):
+@pytest.mark.parametrize("kind", ["plain", pytest.param("live", marks=needs_forwarding)])
+async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root, ash, birch, kind, monkeypatch):
+    parts_leave_as(kind, monkeypatch)
+
     def stands():
         """With a live /tmp it may be in a call that the deputy does not answer, and then the stop is pending."""
         status = procfs.status(birch.node.jobs.copies[the_part(ash).id].root_pid())
-        return the_part(ash).streams.stopped or (tmp == "live" and int(status["ShdPnd"], 16) >> signal.SIGSTOP - 1 & 1)
+        return the_part(ash).streams.stopped or (kind == "live" and int(status["ShdPnd"], 16) >> signal.SIGSTOP - 1 & 1)
 
     await pair(ash, birch)
-    async with job(ash, root, f"export OMVIEW_TMP={tmp}{SCRIPT}") as made:
+    async with job(ash, root, SCRIPT) as made:
         pid = await made.works("bb")
         await made.send("bb", "birch")
         os.kill(pid, signal.SIGSTOP)

@@ -919,7 +919,7 @@ async def test_x_takes_the_running_move_back() -> None:
 async def test_what_would_be_refused_can_be_asked_for_in_another_way() -> None:
     client = demo.DemoClient(STILL)
     plan = client.plan
-    missing = Check(False, True, "file_missing", "/opt/tool is not here", "omview migrate --files ship")
+    missing = Check(False, True, "file_missing", "/opt/tool is not here", "omview migrate --files home")
     talks = Check(False, True, "tcp_established", "ffmpeg has an open connection to 10.0.0.9:80")
     gate = asyncio.Event()
 
@@ -939,12 +939,12 @@ async def test_what_would_be_refused_can_be_asked_for_in_another_way() -> None:
         await shows(app, pilot, "asking …")
         await pilot.press("y", "c")  # nothing is moved, nor asked twice, before the answer
         gate.set()
-        await shows(app, pilot, "f files ship")
+        await shows(app, pilot, "f files home")
         await pilot.press("c")
         await shows(app, pilot, "c connections close")
         assert not [call for call in client.calls if call[0] == "migrate"]
         await pilot.press("y")
-        assert (await asked(client, pilot, "migrate"))[3] == MoveChoice("ship", "close")
+        assert (await asked(client, pilot, "migrate"))[3] == MoveChoice("home", "close")
 
 
 async def test_what_goes_along_and_what_is_lost_there_is_said_before_the_move() -> None:

@@ -155,3 +155,11 @@ async def job(engine, place, program, *words):
             *(log.read_text() for log in engine.places.state.parents[1].rglob("shim.log")),
             sep="\n",
         )
+
+
+def parts_leave_as(kind, monkeypatch):
+    """Make manual moves give "plain" parts, as where a node lacks FUSE, or "live" ones also if they have children."""
+    if kind == "plain":
+        monkeypatch.setattr("omcore.moves.parts.home.Parts._live_everywhere", lambda *_: False)
+    elif kind == "live":
+        monkeypatch.setattr("omcore.preflight.live_tmp.why_not_by_default", lambda *_: "")

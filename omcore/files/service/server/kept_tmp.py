@@ -19,7 +19,7 @@ import msgspec
 
 from omcore.capture.temp_files import image
 from omcore.capture.temp_files.home_search import COARSE_NS, TempFile, listing, paths_in, whole_tree
-from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.put_back import PutBack
 from omcore.common import stored
 from omcore.files.service.server.grants import sync_directory
 from omcore.files.service.server.tree import Aliases, LaneHandles
@@ -91,10 +91,10 @@ class KeptTmp:
         try:
             with self._image.open("rb") as file:
                 entries = [entry for entry in image.read(file.fileno())[0] if _top(entry.path) in tops]
-                (merge := Merge(file.fileno(), entries, {})).run()
+                (put_back := PutBack(file.fileno(), entries, {})).run()
         except OSError, ValueError:
             return set()
-        return tops - {_top(entry.path) for entry, _ in merge.failed}
+        return tops - {_top(entry.path) for entry, _ in put_back.failed}
 
     def keep(self, needed: Needed, tree: LaneHandles) -> None:
         """Store the files before the machine goes down; raises OSError."""

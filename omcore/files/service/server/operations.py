@@ -185,6 +185,8 @@ class Operations:
         return True
 
     def _look(self, loan: Loan, directory: Handle, call: wire.Look) -> Entry:
+        if call.afresh:
+            self._tree.revalidate_name(directory, call.name)
         try:
             handle = self._tree.enter(directory, call.name)
         except FileNotFoundError:
@@ -195,6 +197,8 @@ class Operations:
                 self._tree.mounts.refresh()
             elif call.hold and is_directory(handle.key):
                 self._tree.remember(handle)
+            elif call.afresh and is_directory(handle.key):
+                self._tree.renew(handle)
             facts = self._entry(loan, directory, call.name).facts
             if facts is None or (call.hold and facts.key != handle.key):  # it has just been replaced, or is a trigger
                 facts = self._tree.facts(handle, cached=handle.key[0] != directory.key[0])

@@ -119,6 +119,11 @@ class LaneHandles:
             self._spare.move_to_end(key)
         return self._directories[key]
 
+    def renew(self, directory: Handle) -> None:
+        """Replace the remembered handle of a directory.  On a network disk another machine can make that stale."""
+        if (known := self._directories.get(directory.key)) and known.mount == directory.mount:
+            os.dup2(directory.fd, known.fd, inheritable=False)
+
     def keep(self, directory: Handle, keeper: object) -> None:
         """Keep a result of `directory` open until `let_go`, if there is room."""
         with contextlib.suppress(OSError):
@@ -300,10 +305,15 @@ class LaneHandles:
     def revalidate(self, place: Place) -> None:
         """Have a network disk ask its server about a file and its name, as open() does unless it is through /proc."""
         parent = self._directories.get(place.parent) if place.parent and place.path else None
-        if parent and place.path and not self.mounts.guarantees(parent.mount).events:
-            self._check_inside(parent, place.path[-1])
-            syscalls.revalidate(parent.path)
-            syscalls.revalidate(f"{parent.path}/{os.fsdecode(place.path[-1])}", follow=False)
+        if parent and place.path:
+            self.revalidate_name(parent, place.path[-1])
+
+    def revalidate_name(self, directory: Handle, name: bytes) -> None:
+        """Like `revalidate`, for a name that need not exist."""
+        if not self.mounts.guarantees(directory.mount).events:
+            self._check_inside(directory, name)
+            syscalls.revalidate(directory.path)
+            syscalls.revalidate(f"{directory.path}/{os.fsdecode(name)}", follow=False)
 
     def add(self, handle: Handle) -> None:
         """Make an open file reachable by its key."""
@@ -363,7 +373,7 @@ def _volume(directory: Handle, name: bytes, found: Statx) -> int:
 
 
 def _is_foreign(directory: Handle, found: Statx) -> bool:
-    """A node's kernel takes such a file for the user's, and so cannot apply fs.protected_symlinks and its like."""
+    """A node's kernel treats such a file as owned by the user, so it cannot apply the fs.protected_* settings."""
     if found.uid == os.geteuid() or stat.S_ISDIR(found.mode):
         return False
     around = os.fstat(directory.fd)

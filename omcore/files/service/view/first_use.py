@@ -45,11 +45,16 @@ class FirstUse:
             return handler
         if thread in self._preparing or (guest := self._guests.of(thread)) is None:
             return handler
+        work = self.note(guest)
+        return partial(_after, work, handler) if work else handler
+
+    def note(self, guest: Guest) -> Future[None] | None:
+        """Note that a guest uses its home, and return what it must wait for first."""
         if guest.unused:
             guest.unused, self._cached = False, True
             self._catching_up[guest] = work = spawn(self._catch_up())
             work.then(partial(self._catching_up.pop, guest))
-        return partial(_after, self._catching_up[guest], handler) if guest in self._catching_up else handler
+        return self._catching_up.get(guest)
 
     async def _catch_up(self) -> None:
         """A full barrier would wait for the kernel, and the kernel for the request that is held back."""

@@ -31,6 +31,8 @@ class Guest:
         self.erased: set[bytes] | None = set()  # at the top of home's /tmp, by reboots; None: any name may be
         self.may_map = False  # it has asked to map a file for writing, or has come with one that is open for that
         self.wanted_keys = ""  # the path of those that it has asked for last
+        self.mounted_files: set[int] = set()  # the IDs of its mounts from `MountFile`
+        self.awaited_files: list[float] = []  # when it has asked for each that it has not got yet
         self.created: dict[tuple[str, int], Key] = {}  # its latest new files, by the device and inode that it sees
 
     def note_created(self, device: str, inode: int, key: Key) -> None:

@@ -33,7 +33,7 @@ from omcore.files.service.view.recovery import Recovery
 from omcore.files.service.view.shown_owners import ShownOwners
 from omcore.files.service.view.tripwires import Tripwires
 from omcore.forwarding import fuse
-from omcore.host.linux import syscalls
+from omcore.host.linux import file_calls, syscalls
 from omcore.shim import view_calls
 from omcore.shim.view_calls import Counts, Reply, Standing
 
@@ -308,6 +308,8 @@ class View:
                 return Reply(is_own=self._is_own(guest, call)), []
             case view_calls.Attach():
                 passed = await self._attach(guest, pid, call)
+            case view_calls.MountFile():
+                passed = await self._mount_file(guest, call.path)
             case view_calls.Begin():
                 self._first_use.begin(pid)
                 await self._points.begin(guest, pid, call.points)
@@ -352,17 +354,38 @@ class View:
         if guest.unused and call.mounts and call.mounts == self._mounted:
             await self._first_use.spare_barrier(outward=False)
         else:
-            asking = spawn(self._barriers.full(guest, mounts=True))
-            while not await self._loop.within(_WATCH_S, [asking]):
-                if guest.abandoned:  # home answers no view whose last grant it has ended
-                    raise wire.failure(errno.EIO)
-            points = asking.result().data.split(b"\0")
+            answer = await self._unless_abandoned(guest, spawn(self._barriers.full(guest, mounts=True)))
+            points = answer.data.split(b"\0")
             self._mounting = spawn(self._mount(points, self._mounting))
             await self._mounting
             self._mounted = call.mounts
         self._points.prepare(pid)
         tripwires = await self._copy_tripwires() if call.tripwires else []
         return [*await self._order(mounter.COPY), *tripwires]
+
+    async def _mount_file(self, guest: Guest, path: bytes) -> list[int]:
+        """Such a mount holds no name: home and other jobs may remove the file, as if it were only open."""
+
+        async def look_up() -> None:
+            await finished(filter(None, [self._first_use.note(guest)]))
+            node = await self._names.resolve_afresh(path)
+            await finished(self._nodes.name_order.waits(node.volume))
+
+        guest.awaited_files.append(since := time.monotonic())
+        try:
+            await self._unless_abandoned(guest, spawn(look_up()))
+        finally:
+            guest.awaited_files.remove(since)
+        (mount,) = await self._order(mounter.COPY, path)
+        guest.mounted_files.add(file_calls.status(mount, cached=True).mount)
+        return [mount]
+
+    async def _unless_abandoned[T](self, guest: Guest, work: Future[T]) -> T:
+        """Wait for home, which answers no view whose last grant it has ended."""
+        while not await self._loop.within(_WATCH_S, [work]):
+            if guest.abandoned:
+                raise wire.failure(errno.EIO)
+        return work.result()
 
     async def _copy_tripwires(self) -> list[int]:
         if self._tripwires is None:
@@ -385,7 +408,7 @@ class View:
         return Standing(
             lost=guest.lost,
             wanted_keys=guest.wanted_keys,
-            stalled_s=now - min((call.since for call in waiting), default=now),
+            stalled_s=now - min((*(call.since for call in waiting), *guest.awaited_files), default=now),
             waiting=tuple(call.thread for call in waiting),
             locks=tuple(self._locks.of(guest)),
             view_stalled_s=now - min((call.since for call in calls), default=now),

@@ -163,7 +163,7 @@ class MountPoints:
         for mount in mounts.values():
             below = mounts.get(mount.parent)
             on, own = ours.get(below.device) if below else None, ours.get(mount.device)
-            if own is not None and mount.id in buried:
+            if own is not None and (mount.id in buried or mount.id in guest.mounted_files):
                 continue
             if own is not None and on is not None and mount.root == "/":
                 yield from self._claim(guest, MountUse.VOLUME, own, "/")

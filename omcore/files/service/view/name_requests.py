@@ -25,7 +25,7 @@ from omcore.files.service.view.names_ahead import NamesAhead
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 from omcore.host.linux import file_calls
-from omcore.shim.view_calls import NOTICED_ERROR
+from omcore.shim.view_calls import ACL_PREFIX, NOTICED_ERROR
 
 Entries = list[tuple[bytes, int, int, int]]
 _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << n for n in range(9))
@@ -127,6 +127,17 @@ class NameRequests:
             if not node.is_directory:
                 raise failure(errno.ENOTDIR)
             node = await self.find(node, name)
+        return node
+
+    async def resolve_afresh(self, path: bytes) -> KnownFile:
+        """Like `resolve`, past all caches: this node may just have changed the path directly, on a network disk."""
+        node = self._nodes.root
+        for name in filter(None, path.split(b"/")):
+            answer = await self._link.ask(node.volume, wire.Look(node.place(), name, afresh=True))
+            self._nodes.learn(answer.facts)
+            if (child := self._nodes.bind(node, answer.entries[0])) is None:
+                raise failure(errno.ENOENT)
+            node = child
         return node
 
     async def refresh(self, node: KnownFile) -> None:
@@ -271,7 +282,7 @@ class NameRequests:
         await self.refresh(node)
         data = b""
         if node.facts.has_attributes:
-            data = (await self._link.ask(node.volume, wire.GetAttribute(node.place(), name))).data
+            data = (await self._link.ask(node.volume, wire.GetAttribute(node.place(), name and _at_home(name)))).data
         elif name is not None:
             raise failure(errno.ENODATA)
         if size and len(data) > size:
@@ -281,10 +292,10 @@ class NameRequests:
     async def setxattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         if call.request.operation == fuse.REMOVEXATTR:
-            change = wire.SetAttribute(node.place(), call.body[:-1], None)
+            change = wire.SetAttribute(node.place(), _at_home(call.body[:-1]), None)
         else:
             name, _, value = call.body[8:].partition(b"\0")
-            change = wire.SetAttribute(node.place(), name, value, call.body[4] & 3)
+            change = wire.SetAttribute(node.place(), _at_home(name), value, call.body[4] & 3)
         self._nodes.learn((await self._link.ask(node.volume, change, self._guests.acting(call.thread))).facts)
         return b""
 
@@ -442,3 +453,7 @@ class NameRequests:
         directory = self._nodes.of(call)
         await self._link.ask(directory.volume, wire.Sync(directory.place()))
         return b""
+
+
+def _at_home(attribute: bytes) -> bytes:
+    return attribute.removeprefix(ACL_PREFIX.encode())

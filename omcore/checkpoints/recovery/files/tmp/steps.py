@@ -8,7 +8,7 @@ import os
 
 from omcore.capture.temp_files import image
 from omcore.capture.temp_files.home_search import place_of
-from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.put_back import PutBack
 from omcore.checkpoints.recovery.files.executor import Executor, Name
 from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths, way_to
 from omcore.common.text import clean
@@ -44,7 +44,7 @@ def _put(planner: TmpPlanner, plan: Plan, executor: Executor) -> list[str]:
     """Place the planned files, and return notices for the user."""
     put, same, revived = set(plan.put), set(plan.same), set(plan.revived)
     entries = [entry for path, entry in planner.entries.items() if path in put or path in same]
-    # A merge applies what differs from its base.  So the base is the local state where the image is to win.
+    # A file takes only the place of its base.  So the base is the local state where the image is to win.
     bases: image.History = {}
     for entry in entries:
         if entry.path in revived:
@@ -55,16 +55,16 @@ def _put(planner: TmpPlanner, plan: Plan, executor: Executor) -> list[str]:
         elif base := entry.state() if entry.path in same else executor.expect_change(_as_found(planner, entry.path)):
             bases[entry.path] = [base]
     with open(planner.image, "rb") as file:
-        merge = Merge(file.fileno(), entries, bases)
+        put_back = PutBack(file.fileno(), entries, bases)
         try:
-            merge.run()
+            put_back.run()
         except ValueError as error:
             raise OSError(errno.EIO, str(error)) from error
-    for entry, problem in merge.failed:
+    for entry, problem in put_back.failed:
         if not (planner.may_be_theirs(entry.path) and problem.cause in _OF_RACES):
             raise problem
-    raced = [entry.path for entry, _ in merge.failed]
-    return [*merge.told, *([f"Changed during the resume, and left as it is: {some_paths(raced)}"] if raced else [])]
+    raced = [entry.path for entry, _ in put_back.failed]
+    return [*put_back.told, *([f"Changed during the resume, and left as it is: {some_paths(raced)}"] if raced else [])]
 
 
 def _hand_over(planner: TmpPlanner, plan: Plan) -> None:

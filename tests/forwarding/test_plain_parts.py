@@ -1,4 +1,4 @@
-"""No part gets a copy of /tmp unless its user has asked for one or is told."""
+"""No part leaves without trapped calls unless its user is told."""
 
 import pytest
 
@@ -24,10 +24,9 @@ print(os.wait()[1], os.wait()[1])
 """
 RUNS = "subprocess.Popen(['sleep', 'infinity'])"
 MANUAL = {
-    "a child": ("", RUNS, "it runs programs"),
-    "asked": ("copy", "os.system(':')", ""),
-    "live": ("live", RUNS, ""),
-    "a unix listener": ("", "s = socket.socket(socket.AF_UNIX); s.bind(f'/tmp/s{os.getpid()}'); s.listen()", "listens"),
+    "a child": (RUNS, "it runs programs"),
+    "an ended child": ("os.system(':')", ""),
+    "a unix listener": ("s = socket.socket(socket.AF_UNIX); s.bind(f'/tmp/s{os.getpid()}'); s.listen()", "listens"),
 }
 
 
@@ -37,30 +36,29 @@ def programs_that_could_leave(root):
 
 
 @pytest.mark.parametrize("case", long_except(MANUAL, "a child"))
-async def test_a_manual_move_names_a_copy(root, ash, birch, case):
-    tmp, has, why = MANUAL[case]
+async def test_a_manual_move_says_why(root, ash, birch, case):
+    has, why = MANUAL[case]
     await meet(ash, birch)
-    async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(TWO_CHILDREN.format(has))) as made:
+    async with job(ash, root, *python(TWO_CHILDREN.format(has))) as made:
         workers = await made.workers()
         if has == RUNS:
             await until(lambda: programs_that_could_leave(pod_of(ash, made.id).root_pid) == 2)
         moved = await ash.client.move_part(made.id, *workers, "birch")
-        assert pod_of(birch, moved.job).is_worker == (tmp == "live")
-        assert [why in text for text in moved.losses if "a copy of" in text] == [True] * bool(why)
+        assert pod_of(birch, moved.job).is_worker == (not why)
+        assert [why in text for text in moved.losses if "not trapped" in text] == [True] * bool(why)
 
 
 @pytest.mark.parametrize(
-    ("tmp", "has", "why"),
+    ("has", "why"),
     [
-        ("", "os.open('.', os.O_RDONLY)", "a copy of its job's /tmp"),
-        ("copy", "os.open('.', os.O_RDONLY)", ""),
-        ("copy", "s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('127.0.0.1', 0))", "listens at port"),
+        ("os.open('.', os.O_RDONLY)", "its calls are not trapped"),
+        ("s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('127.0.0.1', 0))", "listens at port"),
     ],
-    ids=["unasked", "asked", "udp"],
+    ids=["directory", "udp"],
 )
-async def test_balancing_makes_a_copy_only_on_request(root, ash, tmp, has, why):
-    async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(TWO_CHILDREN.format(has))) as made:
+async def test_balancing_takes_no_such_part(root, ash, has, why):
+    async with job(ash, root, *python(TWO_CHILDREN.format(has))) as made:
         await made.workers(2)
         found = await ash.node.jobs.part_runner.look(made.id, procfs.children(pod_of(ash, made.id).root_pid)[0])
         said = why_stays(found.standing, found.checks, 1.0)
-        assert why in said if why else not said
+        assert why in said

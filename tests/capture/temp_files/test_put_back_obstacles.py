@@ -1,4 +1,4 @@
-"""A merge that meets another user's files, a failing disk, or a writer."""
+"""Files that come back and meet another user's files, a failing disk, or a writer."""
 
 import errno
 import os
@@ -10,7 +10,7 @@ import pytest
 
 from omcore.capture.temp_files import image, places
 from omcore.capture.temp_files.home_search import TempFile
-from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.put_back import CHANGED_HERE, PutBack
 from omcore.capture.temp_files.safe_files import Maker, Spot
 
 
@@ -36,12 +36,12 @@ class Return:
             shutil.copy2(self.home / name, self.away)
         self.history = {entry.path: [entry.state()] for entry in self._entries(self.home)}
 
-    def merge(self, used=False):
+    def put_back(self, used=False):
         entries = self._entries(self.away)
         for entry in entries:
             entry.used = used
-        (merge := Merge(self._out, entries, self.history)).run()
-        return {os.path.basename(entry.path): problem.why for entry, problem in merge.failed}
+        (put_back := PutBack(self._out, entries, self.history)).run()
+        return {os.path.basename(entry.path): problem.why for entry, problem in put_back.failed}
 
     def files(self):
         return {path.name: path.read_text() for path in self.home.iterdir()}
@@ -67,22 +67,13 @@ def fail_to_rename(monkeypatch, number):
     monkeypatch.setattr(Spot, "rename", rename)
 
 
-def test_a_file_that_may_not_be_replaced_gets_the_jobs_beside_it(rewritten, monkeypatch):
-    fail_to_rename(monkeypatch, errno.EPERM)
-    assert (rewritten.merge(), rewritten.files()) == ({}, {"file": "old", "file.job": "the job's"})
+@pytest.mark.parametrize("error", [errno.EPERM, errno.EIO])
+def test_a_file_that_cannot_be_replaced_stays_alone(rewritten, monkeypatch, error):
+    fail_to_rename(monkeypatch, error)
+    assert (rewritten.put_back(), rewritten.files()) == ({"file": os.strerror(error)}, {"file": "old"})
 
 
-def test_a_file_that_the_job_has_open_cannot_take_another_name(rewritten, monkeypatch):
-    fail_to_rename(monkeypatch, errno.EPERM)
-    assert (rewritten.merge(used=True), rewritten.files()) == ({"file": "another user has that name"}, {"file": "old"})
-
-
-def test_a_failing_disk_is_not_taken_for_another_user(rewritten, monkeypatch):
-    fail_to_rename(monkeypatch, errno.EIO)
-    assert (rewritten.merge(), rewritten.files()) == ({"file": os.strerror(errno.EIO)}, {"file": "old"})
-
-
-def test_what_is_written_during_the_merge_is_kept(rewritten, monkeypatch):
+def test_what_is_written_meanwhile_stays(rewritten, monkeypatch):
     make = Maker.make
 
     def meanwhile(*arguments):
@@ -90,7 +81,7 @@ def test_what_is_written_during_the_merge_is_kept(rewritten, monkeypatch):
         return make(*arguments)
 
     monkeypatch.setattr(Maker, "make", meanwhile)
-    assert (rewritten.merge(), rewritten.files()) == ({}, {"file": "the job's", "file.home": "just written"})
+    assert (rewritten.put_back(), rewritten.files()) == ({"file": CHANGED_HERE}, {"file": "just written"})
 
 
 def test_the_files_of_a_directory_that_cannot_be_made_fail_for_its_reason(back, monkeypatch):
@@ -101,7 +92,7 @@ def test_the_files_of_a_directory_that_cannot_be_made_fail_for_its_reason(back, 
     (back.away / "directory/file").touch()
     with monkeypatch.context() as patch:
         patch.setattr(os, "mkdir", full)
-        assert back.merge() == {"directory": "full", "file": "full"}
+        assert back.put_back() == {"directory": "full", "file": "full"}
 
 
 @pytest.fixture
@@ -115,16 +106,7 @@ def test_another_users_file_with_the_same_content_is_left_as_it_is(back):
     for top, mode in ((back.home, 0o644), (back.away, 0o600)):
         (top / "file").write_text("same")
         (top / "file").chmod(mode)
-    assert (back.merge(), (back.home / "file").stat().st_mode & 0o777) == ({}, 0o644)
-
-
-@pytest.mark.usefixtures("as_stranger")
-def test_another_users_files_are_not_joined_as_the_job_joined_its_copies(back):
-    back.leave(one="same", two="same")
-    (back.away / "two").unlink()
-    (back.away / "two").hardlink_to(back.away / "one")
-    assert back.merge() == {}
-    assert not (back.home / "one").samefile(back.home / "two")
+    assert (back.put_back(), (back.home / "file").stat().st_mode & 0o777) == ({"file": CHANGED_HERE}, 0o644)
 
 
 def test_what_a_rolled_back_move_has_left_here_is_not_taken_for_somebody_elses_work(back):
@@ -133,21 +115,14 @@ def test_what_a_rolled_back_move_has_left_here_is_not_taken_for_somebody_elses_w
     back.leave(file="first try")
     back.history = {path: left[path] + seen for path, seen in back.history.items()}
     (back.away / "file").write_text("the second try")
-    assert (back.merge(), back.files()) == ({}, {"file": "the second try"})
+    assert (back.put_back(), back.files()) == ({}, {"file": "the second try"})
 
 
 def test_a_file_that_was_deleted_here_comes_back_only_if_the_job_has_it_open(back):
     back.leave(file="old")
     (back.home / "file").unlink()
-    assert (back.merge(), back.files()) == ({}, {})
-    assert (back.merge(used=True), back.files()) == ({}, {"file": "old"})
-
-
-def test_the_jobs_content_does_not_get_the_mode_of_a_file_that_was_rewritten_here(rewritten):
-    (rewritten.home / "file").write_text("public")
-    (rewritten.home / "file").chmod(0o777)
-    assert (rewritten.merge(), rewritten.files()) == ({}, {"file": "the job's", "file.home": "public"})
-    assert (rewritten.home / "file").stat().st_mode == (rewritten.away / "file").stat().st_mode
+    assert (back.put_back(), back.files()) == ({}, {})
+    assert (back.put_back(used=True), back.files()) == ({}, {"file": "old"})
 
 
 @pytest.mark.usefixtures("as_stranger")
@@ -159,7 +134,7 @@ def test_another_users_directory_is_in_the_way_only_if_it_is_new_and_the_job_nee
         (top / "directory").mkdir(0o700)
     if known:
         back.leave()
-    assert (list(back.merge(used)), os.listdir(back.home)) == (failed, ["directory"])
+    assert (list(back.put_back(used)), os.listdir(back.home)) == (failed, ["directory"])
 
 
 def test_a_directory_that_the_pod_has_already_keeps_what_is_in_it(back, images):

@@ -90,66 +90,68 @@ def mode(path):
     return stat.S_IMODE(path.lstat().st_mode)
 
 
-def test_changes_of_both_sides_to_one_file_are_merged(trip):
-    trip.leave("echo old > theirs; echo old > ours")
-    inode = (trip.home / "theirs").stat().st_ino
-    trip.run(trip.home, "echo home > theirs; chmod 600 ours")
-    trip.run(trip.away, "echo job > ours; chmod 755 theirs")
-    assert trip.end() == []
-    assert [((trip.home / name).read_text(), mode(trip.home / name)) for name in trip.names()] == [
-        ("job\n", 0o600),
-        ("home\n", 0o755),
-    ]
-    assert (trip.home / "theirs").stat().st_ino == inode
+def kept_files(told):
+    """Return the contents of the files in the directory that the first notice names."""
+    return {path.name: path.read_text() for path in Path(told[0].split()[-1]).rglob("*") if path.is_file()}
 
 
-def test_writes_of_both_sides_conflict_even_if_they_end_alike(trip):
-    trip.leave("echo 0 > count; echo same > rewritten")
-    trip.run(trip.home, "echo 10 > count; touch -d @2 count; echo same > rewritten")
-    trip.run(trip.away, "echo 10 > count; echo same > rewritten")
+@pytest.mark.parametrize(
+    ("at_home", "away", "here", "kept"),
+    [
+        ("echo home > file", "echo job > file", "home\n", "job\n"),
+        ("chmod 600 file", "echo job > file", "old\n", "job\n"),
+        ("echo home > file", "chmod 755 file", "home\n", "old\n"),
+        ("echo 10 > file; touch -d @2 file", "echo 10 > file", "10\n", "10\n"),
+        ("echo new > file; touch -d @1 file", "echo job > file", "new\n", "job\n"),
+    ],
+    ids=["contents", "mode at home", "mode of the job", "the same count", "old size and time"],
+)
+def test_a_file_that_both_have_changed_stays_and_the_jobs_is_kept(trip, at_home, away, here, kept):
+    trip.leave("echo old > file; touch -d @1 file")
+    trip.run(trip.home, at_home)
+    trip.run(trip.away, f"{away}; echo result > other")
     told, conflict = scratch.bring(trip.pack())
-    assert (told, trip.names()) == ([conflict], ["count", "rewritten"])
-    assert "count was changed both here and by the job" in conflict
+    assert conflict == f"{trip.home}/file was changed both by the job and by another program"
+    assert (trip.names(), (trip.home / "file").read_text()) == (["file", "other"], here)
+    assert kept_files(told) == {"file": kept}
 
 
-def test_lock_files_that_both_sides_have_made_in_one_tick_conflict(trip):
-    trip.leave("true")
-    (ours := trip.home / "a.lock").touch()
-    trip.run(trip.away, f"touch -r {ours} a.lock")
-    trip.history[str(ours)] = [None, trip._save(trip.away)[1].state()]  # as its pod notes at the end
-    assert ["that lock kept nobody out" in said for said in trip.end()] == [True]
+def test_a_change_of_one_side_holds(trip):
+    trip.leave("echo old | tee theirs ours deleted >/dev/null; touch -d @1 *")
+    trip.run(trip.home, "echo home > theirs; echo new > deleted; touch -d @1 deleted")
+    trip.run(trip.away, "echo job > ours; rm deleted")
+    assert trip.end() == []
+    assert [(trip.home / name).read_text() for name in trip.names()] == ["new\n", "job\n", "home\n"]
 
 
-def test_a_change_at_home_under_the_old_size_and_time_is_not_lost(trip):
-    trip.leave("for f in written deleted; do echo 1 > $f; touch -d @1 $f; done")
-    trip.run(trip.home, "for f in written deleted; do echo 2 > $f; touch -d @1 $f; done")
-    trip.run(trip.away, "echo 3 > written; rm deleted")
-    assert len(trip.end()) == 1
-    assert {name: (trip.home / name).read_text() for name in trip.names()} == {
-        "deleted": "2\n",
-        "written": "3\n",
-        "written.home": "2\n",
-    }
-
-
-def test_a_directory_that_others_have_filled_is_kept_beside_what_replaces_it(trip):
+def test_a_directory_that_others_have_filled_is_not_replaced(trip):
     name = "n" * 255
     trip.leave(f"mkdir {name}; touch {name}/old")
     trip.run(trip.home, f"touch {name}/new")
     trip.run(trip.away, f"rm -r {name}; echo job > {name}")
-    (told,) = trip.end()
-    beside = "n" * 250 + ".home"
-    assert told.endswith(f"/{beside} now")
-    assert trip.names() == [beside, f"{beside}/new", name]
+    assert (kept_files(trip.end()), trip.names()) == ({name: "job\n"}, [name, f"{name}/new"])
 
 
-def test_a_directory_that_was_replaced_at_home_returns_only_for_new_files(trip):
+def test_a_directory_that_both_have_made_or_filled_takes_the_jobs_files(trip):
+    trip.leave("mkdir old")
+    trip.run(trip.home, "mkdir new; touch old/theirs new/theirs")
+    trip.run(trip.away, "mkdir new; touch old/ours new/ours; chmod 700 old")
+    assert (trip.end(), mode(trip.home / "old")) == ([], 0o700)
+    assert trip.names() == ["new", "new/ours", "new/theirs", "old", "old/ours", "old/theirs"]
+
+
+def test_private_files_do_not_come_into_an_open_directory_of_the_same_name(trip):
+    trip.leave()
+    trip.run(trip.home, "mkdir work")
+    trip.run(trip.away, "mkdir -m 700 work; echo secret > work/file")
+    assert (kept_files(trip.end()), trip.names()) == ({"file": "secret\n"}, ["work"])
+
+
+def test_no_link_is_followed_that_has_replaced_a_directory_at_home(trip):
     trip.leave("mkdir busy idle; touch busy/old idle/old")
-    trip.run(trip.home, f"rm -r busy idle; ln -s {trip.kept} busy; ln -s {trip.kept} idle")
-    trip.run(trip.away, "touch busy/new")
-    assert len(trip.end()) == 1
-    assert trip.names() == ["busy", "busy.home", "busy/new", "idle"]
-    assert os.listdir(trip.kept) == []
+    trip.run(trip.home, "mkdir target; rm -r busy idle; ln -s target busy; ln -s target idle")
+    trip.run(trip.away, "echo job > busy/new")
+    assert (kept_files(trip.end()), trip.names()) == ({"new": "job\n"}, ["busy", "idle", "target"])
 
 
 def test_names_of_equal_files_are_joined_and_parted_as_the_job_did(trip):
@@ -174,13 +176,11 @@ def test_no_file_gains_setuid_and_the_user_is_told(trip):
 
 @as_root
 @pytest.mark.parametrize("obstacle", ["mkdir build", "mkdir -m 777 build", "ln -s /etc build", "touch build"])
-def test_a_tree_whose_name_another_user_has_gets_another_name(trip, obstacle):
+def test_a_tree_whose_name_another_user_has_is_kept(trip, obstacle):
     trip.leave("chmod 1777 .")
     trip.run(trip.home, f"{obstacle}; chown -h {OTHER} build")
     trip.run(trip.away, f"mkdir -m 700 build; echo secret > build/out; chown -R {OWNER}:{OWNER} build")
-    assert trip.end_as(OWNER) == [f"{trip.home}/build is another user's: the job's is {trip.home}/build.job"]
-    assert trip.names() == ["build", "build.job", "build.job/out"]
-    assert mode(trip.home / "build.job") == 0o700
+    assert (kept_files(trip.end_as(OWNER)), trip.names()) == ({"out": "secret\n"}, ["build"])
 
 
 @as_root
