@@ -59,7 +59,7 @@ def test_freeze_grows_with_memory() -> None:
 def test_forecast_and_freeze_limit_count_threads_mappings_and_descriptors(counts: Counts, measured_s: float) -> None:
     examined = replace(job(), counts=counts)
     shown = forecast(node(2), node(1), examined, False, False, "", "").forecast.freeze_s
-    assert shown == MoveTimes(examined, MoveTerms(), 0, 1.0, Learned()).slow_freeze_s()
+    assert shown == MoveTimes(examined, MoveTerms(), 1.0, Learned()).slow_freeze_s()
     assert shown == pytest.approx(measured_s, rel=0.3)
 
 
@@ -74,9 +74,9 @@ def test_all_takes_longer_on_a_busy_node() -> None:
     assert crowding(LoadSample(load=1.0, cores=2.0), moves=4) == 3.0
     assert crowding(LoadSample(load=2.0, speed=0.25)) == 8.0
     assert crowding(LoadSample(load=1e9, cores=0.0)) == MOST_CROWDED
-    freeze, total = expected(600_000_000, 1, 300_000_000, crowd=3.0)
+    freeze, total = expected(600_000_000, 1, crowd=3.0)
     assert (freeze.fixed_s, freeze.size_s) == pytest.approx((3.0 * FIXED_S, 3.0))
-    assert (total.fixed_s, total.size_s) == pytest.approx((3.0 * (FIXED_S + AROUND_S), 4.5))
+    assert (total.fixed_s, total.size_s) == pytest.approx((3.0 * (FIXED_S + AROUND_S), 3.0))
 
 
 def test_a_forecast_heeds_load_and_earlier_moves() -> None:

@@ -24,7 +24,7 @@ async def test_only_momentary_obstacles_get_more_tries(
     monkeypatch.setattr(retry, "PAUSE_S", 0)
     move = AsyncMock(side_effect=failures)
     with pytest.raises(NotMovable, match=told.text):
-        await retry.with_retries(move, "check", Pace())
+        await retry.with_retries(move, Pace())
     assert move.await_count == len(failures)
 
 

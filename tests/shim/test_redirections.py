@@ -20,7 +20,7 @@ from omview.terminal.steps import Steps
 
 def relay_with(number, position, size):
     relay, file = Relay([]), StartStreamFile(number, position, size)
-    relay.redirections.begin(StartRedirections(shares_input=number == 0, files=[file]))
+    relay.redirections.begin(StartRedirections(shares_input=number == 0, files=[file]), at_home=False)
     return relay
 
 
