@@ -12,7 +12,7 @@ CODES = {
     "connections": "tcp_established tcp_inside tcp_reset tcp_waiting port_taken unix_external socket_name",
     "files": "cwd_missing file_build file_link file_missing file_mode file_size directory_covered stdio_file",
     "files-after-a-restart": FILES_CHANGED,
-    "files-in-tmp": "sqlite_copy listing",
+    "a-tmp-of-its-own": "sqlite_copy listing",
     "io_uring": "io_uring io_uring_kernel",
     "large-jobs": "no_memory no_room",
     "moves": NOT_MOVED,

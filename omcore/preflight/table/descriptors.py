@@ -399,7 +399,7 @@ ROWS = (
         "The pipe does not connect two nodes, so both sides wait. `omview run -- COMMAND <PIPE` works everywhere.",
     ),
     unseen(
-        "a lock that the job takes later in a [copy of `/tmp`](behaviour/file-rules.md#lock-files), "
+        "a lock that the job takes later in a [`/tmp` of its own](behaviour/file-rules.md#a-tmp-of-its-own), "
         "or by `fcntl()` in `/dev/shm`",
         "It is on the job's copy of the file, and holds nobody back at home.",
     ),
