@@ -227,9 +227,8 @@ class Departure:
         tty = call.tty
         pty = outsider.terminal(self.root, tty[0], call.key, self.root, raw=True) if tty else None
         # Places of the pod's own hold the job's files only, and home's clock says nothing of them.
-        wanted = TempSelection(
-            call.scratch.elsewhere, 0 if self.hardening.apart else call.scratch.since, call.scratch.others
-        )
+        since = 0 if self.hardening.apart else call.scratch.since
+        wanted = TempSelection(call.scratch.elsewhere, since, call.scratch.others, call.scratch.returns_for)
         wanted.look(self.tree.pids, locks=lambda: self.host.read("/proc/locks"))
         Scratch([]).save(images, TempSelection() if self.shared else wanted)
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())

@@ -230,6 +230,7 @@ class Scratch(msgspec.Struct, frozen=True):
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
     others: tuple[str, ...] = ()  # paths there that other programs use
+    returns_for: tuple[str, ...] = ()  # paths for which the destination will send the job home
 
 
 class DumpCall(CriuCall):

@@ -121,8 +121,9 @@ def resume(
 ) -> None:
     """Resume a suspended JOB, or the job that was saved in FILE.
 
-    A job from FILE continues its output here, and omview exits with its status. If it was reading standard input, give
-    it the same input again: omview skips what the job has already received.
+    A job from FILE continues its output here, or in the file that it was redirected to, and omview exits with its
+    status. If it was reading standard input, give it the same input again: omview skips what the job has already
+    received.
     """
     fill_standard_fds()
     request = ResumeFile(os.path.abspath(job), detach, again, as_is, put_back, dry_run)

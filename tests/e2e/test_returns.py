@@ -487,6 +487,32 @@ def test_homes_names_in_memory_follow_a_job_and_go_when_home_removes_them(meetin
 
 
 @pytest.mark.usefixtures("in_memory")
+@pytest.mark.parametrize(
+    ("at_home", "seen"), [("open('own', 'w').write('new')", "new"), ("os.unlink('own')", "ENOENT")]
+)
+def test_a_job_takes_no_copy_of_a_closed_file_in_memory(meeting, at_home, seen):
+    job = meeting.job(node="node1")
+    job("open('/dev/shm/own', 'w').write('old')")
+    meeting.hosts.migrate(meeting.name, "node2")
+    assert job("node()") == "node2"
+    meeting.home(at_home)
+    assert job("open('/dev/shm/own').read()") == seen
+    assert job.end() == (0, "")
+
+
+@pytest.mark.usefixtures("in_memory")
+def test_a_job_that_reads_its_copy_in_memory_again_after_a_change_at_home_fails(meeting):
+    job = meeting.job(node="node1")
+    job("kept.append(os.open('/dev/shm/input', os.O_RDONLY))")
+    meeting.hosts.migrate(meeting.name, "node2")
+    assert job("os.pread(kept[0], 9, 0)") == "7"
+    meeting.home("open('input', 'w').write('8')")
+    job("[os.pread(kept[0], 9, 0) for _ in range(100_000)][-1]")  # longer than a tick of the kernel's clock
+    status, errors = job.end()
+    assert (status, "has read its copy of /dev/shm/input" in errors) == (1, True)
+
+
+@pytest.mark.usefixtures("in_memory")
 @pytest.mark.parametrize("start", ["node1", "node2"])
 def test_a_lock_on_a_new_file_in_memory_is_taken_at_home(meeting, start):
     job = meeting.job(node=start)

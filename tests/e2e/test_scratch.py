@@ -47,7 +47,7 @@ def test_a_job_that_ends_elsewhere_leaves_its_results_at_home(cluster: Cluster) 
     cluster.on("node1", "sh", "-c", "echo home > /tmp/out-away")
     status, out, err = finish_with_a_line(job)
     assert (status, out) == (7, b"data\n")
-    assert b"/tmp/out-away: another program has changed it meanwhile" in err
+    assert b"/tmp/out-away: another program has made or changed a file of that name" in err
     assert kept_in(err) == {"/tmp/out-away": "result\n"}
     assert read(cluster, "node1", "away") == "==> log-away <==\nbegins\nends\n\n==> out-away <==\nhome\n"
     assert read(cluster, "node2", "away") == read(cluster, "node3", "away") == ""

@@ -227,10 +227,14 @@ class TempSelection:
     """Selects the scratch files that move.  `elsewhere`: directories that the destination does not share with home.
 
     `since`: when the job began, nanoseconds since 1970 by the clock of this machine.  `others`: files and directories
-    that other programs use, which stay behind with all their contents, however new.
+    that other programs use, which stay behind with all their contents, however new.  `returns_for`: paths at the top of
+    these directories that will bring the job home.  They stay too, unless the job needs them for its restore.
     """
 
-    def __init__(self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = ()) -> None:
+    def __init__(
+        self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = (), returns_for: Iterable[str] = ()
+    ) -> None:
+        self.returns_for = set(returns_for)
         self.elsewhere = tuple(elsewhere)
         self.since = since - COARSE_NS
         self._theirs: set[str] = set()
@@ -445,11 +449,20 @@ def _job_files(root: str, place: str, wanted: TempSelection) -> Iterator[TempFil
     for path, info in _candidates(root, place, top, wanted):
         if is_login_file(path) and not wanted.uses(path):
             continue
-        if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
+        if path in wanted.returns_for and not _is_held(root, path, info, wanted):
+            continue
+        if stat.S_ISDIR(info.st_mode) and (path in wanted.returns_for or wanted.uses_older(root, path)):
             yield TempFile(path, info)
             yield from _below(root, path, device, wanted.used)
         else:
             yield from _new(root, path, info, device, wanted)
+
+
+def _is_held(root: str, top: str, info: os.stat_result, wanted: TempSelection) -> bool:
+    """Return whether the job has something open at or below `top`, or may have bound a socket there."""
+    if any(f"{path}/".startswith(f"{top}/") for path in wanted.used):
+        return True
+    return any(stat.S_ISSOCK(entry.mode) for entry in _new(root, top, info, info.st_dev, wanted))
 
 
 def _new(root: str, top: str, info: os.stat_result, device: int, wanted: TempSelection) -> Iterator[TempFile]:

@@ -24,9 +24,10 @@ MOST_ENTRIES = 200_000
 """The most scratch files that a moving job may have.  An ended job is not frozen, and brings all of them home."""
 KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
 """Where files are kept that cannot be placed, best first."""
-UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
+UNPLACED = "some of its temporary files cannot be put in their places, and are kept in"
 _MOST_STATES = 32
 _IN_MEMORY = "omview-scratch"
+_MOUNT_FLAGS = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_STRICTATIME  # `PutBack` must know the last read
 
 
 def give(apart: list[str], kept: list[str], disk_tag: str = "") -> None:
@@ -43,7 +44,7 @@ def give(apart: list[str], kept: list[str], disk_tag: str = "") -> None:
         visible = filter(os.path.exists, dict.fromkeys(inner))
         held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in visible]
         if not (disk_tag and on_disk.is_on_disk(place, table) and on_disk.cover(place, disk_tag)):
-            syscalls.mount(_IN_MEMORY, place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
+            syscalls.mount(_IN_MEMORY, place, "tmpfs", _MOUNT_FLAGS, "mode=1777")
         before = os.umask(0o022)
         for path, fd in held:
             _mount_again(path, fd)

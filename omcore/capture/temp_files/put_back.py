@@ -18,7 +18,7 @@ from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import History
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
 
-CHANGED_HERE = "another program has changed it meanwhile"
+CHANGED_HERE = "another program has made or changed a file of that name"
 _SET_ID = stat.S_ISUID | stat.S_ISGID
 _GROUP_AND_OTHERS = stat.S_IRWXG | stat.S_IRWXO
 _OPEN_TO_OTHERS = stat.S_IROTH | stat.S_IXOTH
@@ -135,7 +135,7 @@ class PutBack:
         elif name.wanted:
             name.failed = attempt(name.path, lambda: self._put(name))
             if name.failed and name.failed.why == CHANGED_HERE:
-                self.conflict = self.conflict or f"{name.path} was changed both by the job and by another program"
+                self.conflict = self.conflict or f"{name.path} was written both by the job and by another program"
         elif _has_read_too_late(name):
             self.told.append(f"the job has read its copy of {name.path}, which lacked what was written here")
             self.conflict = self.conflict or self.told[-1]
@@ -242,7 +242,7 @@ def _is_in_the_way(name: _Name, info: os.stat_result) -> bool:
 def _has_read_too_late(name: _Name) -> bool:
     """Return whether the job has read its unchanged copy of a file after that was written here.
 
-    Most mounts record only the first read of the copy, so a later one goes unnoticed.
+    A copy on a disk records only its first read, so a later one goes unnoticed.
     """
     entry, info = name.entry, name.info
     if info is None or not stat.S_ISREG(entry.mode) or name.job.same_content(name.here):

@@ -19,7 +19,8 @@ LOCAL = (*SYSTEM, "/var", "/opt", "/boot", "/snap")
 WITH_DATA = ("/var", "/opt")
 OF_SERVICES = ("/var/lib", "/var/log", "/var/cache", "/var/spool", "/var/snap", "/var/crash", "/var/run", "/var/lock")
 _NO_DISKS = ("rpc_pipefs", "fuse.lxcfs", "proc", "sysfs")
-_TRAPS_APPENDS = "x86_64"  # elsewhere, only serving the whole disk keeps appends from two nodes apart
+TRAPPED_ARCHITECTURE = "x86_64"
+"""Only there can a job's calls be held.  Elsewhere, only serving a whole disk keeps appends from two nodes apart."""
 _BY_HAND = "/usr/local"
 _ACCOUNTS = ("/var/lib/sss", "/var/lib/samba/winbindd_privileged")  # where the node's services answer for users
 
@@ -69,7 +70,7 @@ def table_for(proof: Proof, work: Work) -> PlaceTable | None:
             return bool(homes) and (not is_one or any(is_within(one, path) for one in work.named))
         if is_within(path, *KERNEL, *own):
             return False
-        if node.architecture != _TRAPS_APPENDS and proof.region_of(path) in cached_twice:
+        if node.architecture != TRAPPED_ARCHITECTURE and proof.region_of(path) in cached_twice:
             return True
         if place := _temporary(path):
             return is_temporary_at_home(path, place)

@@ -107,8 +107,8 @@ class HomeFiles:
         actor = Actor(home.meta.uid, home.meta.user)
         return actor, self._jobs.permissions.account(actor, home.meta.gid if home.meta.gid >= 0 else None)
 
-    async def offer(self, home: HomeJob, dest: NodeId, examined: Examined, table: PlaceTable) -> bytes:
-        """Serve home's files to `dest`, and return the token by which the move names the server.  Raises `OmError`."""
+    async def offer(self, home: HomeJob, dest: NodeId, examined: Examined, table: PlaceTable) -> tuple[bytes, HomeDoor]:
+        """Serve home's files to `dest`.  The move names the door by the returned token.  Raises `OmError`."""
         needs = unpack(examined.needs, Needs)
         served = tuple(file for file in needs.files if table.is_at_home(file.path))
         if home.runner != self._context.me:  # what it has open there must be what it will have open here
@@ -128,7 +128,7 @@ class HomeFiles:
             await self._context.ask(dest, offer, Nothing, ASK_S)
             unless_taken.pop_all()
         self._context.spawn(self.keep_serving())
-        return token
+        return token, endpoint
 
     async def _pipes(self, home: HomeJob, served: tuple[NeededFile, ...]) -> tuple[str, ...]:
         """Return the named pipes in temporary directories that a job takes for its own when it leaves."""

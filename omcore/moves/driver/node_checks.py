@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -10,7 +11,7 @@ from omcore.capture.temp_files.home_search import PLACES
 from omcore.common.text import mib
 from omcore.errors import LOSS, NotMovable, Refused, RemoteProtocolError
 from omcore.files import scratch
-from omcore.files.places.table import TEMPORARY
+from omcore.files.places.table import IN_MEMORY, TEMPORARY, TRAPPED_ARCHITECTURE
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
@@ -33,7 +34,7 @@ from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.shim.protocol import Scratch
-from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
+from omcore.types import Actor, Check, Files, HomeDoor, NodeId, PlaceTable, replace
 from omcore.types.losses import accepts_kind
 
 ASK_S = 10.0
@@ -122,8 +123,18 @@ class NodeChecks:
         copies = await send_along(self._jobs, home, dest, examined.copies, table) if examined.copies else b""
         if table is None:
             return examined, answer, Provided(copies=copies), taken
-        token = await self._home_files.offer(home, dest, examined, table)
-        return examined, answer, Provided(table, token, copies), taken
+        token, door = await self._home_files.offer(home, dest, examined, table)
+        how = replace(taken.how, returns_for=self._returns_for(home, door))
+        return examined, answer, Provided(table, token, copies), taken._replace(how=how)
+
+    def _returns_for(self, home: HomeJob, door: HomeDoor) -> tuple[str, ...]:
+        """Return the paths in /dev/shm of which a job needs no copy.  A drained home's will soon be gone."""
+        context = self._context
+        has_trap = os.uname().machine == TRAPPED_ARCHITECTURE
+        if home.runner != context.me or not has_trap or context.settings.drain or self._jobs.going_down:
+            return ()
+        paths = (os.path.join(IN_MEMORY, os.fsdecode(one.name)) for one in door.in_memory)
+        return tuple(path for path in paths if path.isprintable())
 
     async def examine(
         self,

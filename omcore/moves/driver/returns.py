@@ -6,6 +6,7 @@ Its runner repeats the question each second.  So whatever may pass needs no answ
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 
 from omcore.common.text import clean
@@ -25,6 +26,7 @@ from omcore.types import BY_HOME, JobId, NodeId, replace
 _FORGOTTEN_S = 3.0
 _MOST_FAILURES = 3  # of moves that met a bad moment; a held job may never leave that moment
 _WITH_OPEN_DIRECTORY = ("lock", "memory lock", "watch", "open log")  # which looks like a walk through a tree
+_ERASED = "A reboot of its home has erased that. Run the job again."
 _RUN_AT_HOME = "Run such a job at its home: omview run --only {} -- COMMAND"
 
 
@@ -69,9 +71,11 @@ class Returns:
         serial, need = message.question.serial, message.question.need
         try:
             if not await asyncio.to_thread(_is_here, need):
-                self._context.post(runner, StaysAway(home.id, HomeAnswer(serial)))
-            elif obstacle := await self._obstacle(home, need, wait):
-                self._context.post(runner, StaysAway(home.id, HomeAnswer(serial, obstacle)))
+                obstacle = _ERASED if need.kind == "memory" and _has_outlived_a_boot(home) else ""
+            elif not (obstacle := await self._obstacle(home, need, wait)):
+                return
+            self._context.post(runner, StaysAway(home.id, HomeAnswer(serial, obstacle)))
+            if obstacle:
                 self._explain_obstacle(home, need, obstacle)
         finally:
             wait.is_served, wait.heard = False, self._context.now()
@@ -137,6 +141,11 @@ class Returns:
 
     def _notify(self, home: HomeJob, text: str) -> None:
         self._jobs.ancestry(home)[-1].terminal.tell(requests.Notice(f"{home.meta.name}: {text}"))
+
+
+def _has_outlived_a_boot(home: HomeJob) -> bool:
+    """Then a missing name in /dev/shm may be a file of the job's that nobody has meant to delete."""
+    return home.meta.started < time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def _is_here(need: HomeNeed) -> bool:

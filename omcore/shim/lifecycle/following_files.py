@@ -67,7 +67,7 @@ class UsedFiles:
 
     def _wanted(self, call: protocol.DumpCall) -> TempSelection:
         selection = call.scratch or protocol.Scratch()
-        wanted = TempSelection(selection.elsewhere, selection.since, selection.others)
+        wanted = TempSelection(selection.elsewhere, selection.since, selection.others, selection.returns_for)
         wanted.listings = self._listings
         return wanted
 

@@ -111,7 +111,7 @@ def test_a_file_that_both_have_changed_stays_and_the_jobs_is_kept(trip, at_home,
     trip.run(trip.home, at_home)
     trip.run(trip.away, f"{away}; echo result > other")
     told, conflict = scratch.bring(trip.pack())
-    assert conflict == f"{trip.home}/file was changed both by the job and by another program"
+    assert conflict == f"{trip.home}/file was written both by the job and by another program"
     assert (trip.names(), (trip.home / "file").read_text()) == (["file", "other"], here)
     assert kept_files(told) == {"file": kept}
 
