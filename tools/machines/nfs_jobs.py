@@ -52,7 +52,7 @@ def check(out: Path = OUT) -> None:
 def whole() -> None:
     """Changes names and rotates its log away from home, with a deleted file open and unsynced bytes in a mapping."""
     fill_cache()
-    flags = os.O_RDWR | os.O_APPEND | os.O_CREAT
+    flags = os.O_RDWR | os.O_CREAT  # with O_APPEND, the rotation would bring it home
     log, deleted, mapped = (os.open(name, flags, 0o644) for name in ("build/log", "deleted", "mapped"))
     os.unlink("deleted")
     os.write(deleted, b"home")

@@ -48,6 +48,13 @@ lines open '>&3' & open=$!
 exec 4>lock; flock 4; echo ready $$ $open $closed; wait
 [ $(wc -l <log) = $(($(cat open) + $(cat closed))) ] && ! flock -n lock true && echo right || echo Error
 """
+APPENDS = """
+for n in $(seq 100); do echo away >>log; done
+echo one >>other; mv other renamed; echo two >>other; sed -i s/two/three/ other; echo four >>other
+echo five >>gone; rm gone; echo six >>gone
+cat renamed other gone; uname -n
+"""
+APPENDS_AT_HOME = "until [ -e enough ]; do echo home >>log; echo >>count; sleep 0.05; done"
 
 
 class Work(Cluster):
@@ -158,7 +165,7 @@ def messages(first: Machine, second: Machine) -> None:
     """NFS 3 and 4.2: a job and its worker see each other's files as soon as they get each other's messages"""
     for version, way in (*(("4.2", way) for way in WAYS), ("3", "pipe")):
         bea = Work(first, second, version)
-        command = f"env OMVIEW_TMP=live python3 -S {FOLDER}/{JOBS.name} talks {way}"
+        command = f"python3 -S {FOLDER}/{JOBS.name} talks {way}"
         bea.say(f"run --detach --name {bea.name} -- {command}")
         bea.say(f"migrate --yes {bea.name}/{bea.hear('ready').split()[-1]} m2")
         bea.hear("right")
@@ -168,12 +175,25 @@ def writers(first: Machine, second: Machine) -> None:
     """NFS 3 and 4.2: children that append to their job's log leave it, and lose no line"""
     for version in ("4.2", "3"):
         bea = Work(first, second, version)
-        bea.say(f"run --detach --name {bea.name} -- env OMVIEW_TMP=live sh -c {shlex.quote(WRITERS)}")
+        bea.say(f"run --detach --name {bea.name} -- sh -c {shlex.quote(WRITERS)}")
         shell, *children = bea.hear("ready").split()[1:]
         for child in children:
             bea.say(f"migrate {bea.name}/{child} m2")
         first.run(f"sleep 20; touch /tmp/enough{shell}", "bea")
         bea.hear("right")
+
+
+def appends(first: Machine, second: Machine) -> None:
+    """NFS 3 and 4.2: a script on m2 and a program at home append to one log, and no line is lost"""
+    for version in ("4.2", "3"):
+        bea = Work(first, second, version)
+        first.run(f"cd {bea.place}; cat >script", "bea", APPENDS)
+        both = f"cd {bea.place}; {APPENDS_AT_HOME} & {PROGRAM} run --on m2 -- sh -e script; touch enough; wait"
+        said = first.run(both, "bea").split()
+        assert said == ["one", "three", "four", "six", "m2"], said
+        rows = first.run(f"cat {bea.at_server}/log", "root").split()
+        at_home = int(first.run(f"wc -l <{bea.at_server}/count", "root"))
+        assert (rows.count("away"), rows.count("home"), len(rows)) == (100, at_home, 100 + at_home), rows
 
 
 def unlinked(first: Machine, second: Machine) -> None:
@@ -286,4 +306,4 @@ def outlast_stall(user: Cluster, name: str) -> None:
     user.say("kill stalled")
 
 
-SCENES = (nfs, unserved, names, results, messages, writers, automount, stall, unlinked, deleted, server)
+SCENES = (nfs, unserved, names, results, messages, writers, appends, automount, stall, unlinked, deleted, server)
