@@ -186,10 +186,10 @@ def test_a_job_sees_what_its_worker_changed(cached, place, how):
 
 
 def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):
-    script = f"""mkdir out; exec 3>>out/log; test -e out/new; test -e out/new; echo ready; {AWAY}
-    mv out/log out/log.1; exec 3>>out/log; echo found >out/new; echo changed
+    script = f"""mkdir out; exec 3>out/log; test -e out/new; test -e out/new; echo ready; {AWAY}
+    mv out/log out/log.1; exec 3>out/log; echo found >out/new; echo changed
     {AWAY.replace("node1", "node2")}; echo last >&3; cat out/new"""
-    (place / "script").write_text(script)  # a command line that appends would get its files through home
+    (place / "script").write_text(script)
     job = start(cached, place, "sh", "script")
     for node in ("node2", "node1"):
         job.stdout.readline()

@@ -231,7 +231,7 @@ def watches_before(monkeypatch, owner, method, pid, work):
 @pytest.mark.parametrize("by", ["you", "you without consent", "balancer"])
 async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
     await pair(ash, birch)
-    parts_leave_as("plain", monkeypatch)
+    parts_leave_as("live" if by == "balancer" else "plain", monkeypatch)  # which takes no other
     run = spec("sh", "-c", '"$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
     whole = await attached(ash.client.run(replace(run, cwd=str(work))))
     await until((work / "up").exists)

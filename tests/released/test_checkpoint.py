@@ -31,7 +31,7 @@ print(given.read(), far.recv(99).decode())
 """
 
 
-@pytest.mark.parametrize("node", long_except(("node1", "node2"), "node2"))  # node1 stores it, and sends it to node2
+@pytest.mark.parametrize("node", long_except(("node1", "node2"), "node2"))
 @pytest.mark.parametrize("commit", long_except(RELEASES[1:], LATEST))  # the first release had none
 def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
     released, work = install(mixed, commit), mixed.shared / f"checkpointed-{commit}-{node}"
@@ -75,7 +75,7 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
     (work / "input").write_text("data")
     said = mixed.omview("node1", "restore", "--yes", "--at", number, "--on", node, *options, "sim")
     assert said.returncode == 0, said.stderr
-    assert f"resumed on {node}" in said.stdout + said.stderr
+    assert ("resumed on node1" in said.stdout, "It has moved to node2" in said.stdout) == (True, node == "node2")
     assert mixed.omview("node1", "checkpoint", "sim").returncode == 0
     for word in ("two", "three"):
         work.with_suffix(f".{word}").touch()

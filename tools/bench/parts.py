@@ -17,7 +17,6 @@ from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, gaps, hosts, wait_for, wait_for_gaps
 
 LAB, HOSTS, CHILDREN = "bench-parts", 4, 12
-FUNCTIONS = 3000
 BALANCE = ["balance = true"]
 BURN = """import sys, time
 left, last = float(sys.argv[1]), time.thread_time()
@@ -129,26 +128,6 @@ def short() -> list[Number]:
     return [Number("short children, with balancing", on / off, 1.05, "x without", why)]
 
 
-def compilers(cpu: float) -> list[Number]:
-    """`make -j` with gcc, whose assembler code goes through /tmp: seen live, and as a copy."""
-    function = "int f{0}(int *a, int n) {{ int s = {0}; for (int i = 0; i < n; i++) s += a[i] * {0} ^ s; return s; }}\n"
-    times, counts = {}, {}
-    with tempfile.TemporaryDirectory(dir=Path.home(), prefix=".omview-bench-") as place:
-        Path(place, "unit.c").write_text("".join(map(function.format, range(FUNCTIONS))))
-        Path(place, "Makefile").write_text("all: 1.o 2.o 3.o 4.o\n%.o:\n\t@gcc -O2 -c -o $@ unit.c\n")
-        for view in ("copy", "live"):
-            with hosts(LAB, HOSTS, cpu, BALANCE) as made:
-                make = "env", f"OMVIEW_TMP={view}", "make", "-srBj4", "-C", place
-                times[view], counts[view] = (
-                    timed(made.words("node1", OMVIEW, "run", "--no-tty", "--", *make)),
-                    moves(made),
-                )
-            if len({path.read_bytes() for path in Path(place).glob("*.o")}) != 1:
-                raise SystemExit("the object files differ")
-    why = "; ".join(f"{view} {times[view]:.1f} s, {counts[view]} moves" for view in times)
-    return [Number("make -j4, live and trapped", times["live"] / times["copy"], 1.10, "x a copy", why)]
-
-
 COMPUTES = """import os, time
 print(os.getpid(), flush=True)
 while os.uname().nodename == "node1":
@@ -164,14 +143,14 @@ print(min(times))
 
 def trapped(rounds: int = 4) -> list[Number]:
     """The best time of a computing task in a part whose calls are trapped, and in one whose calls are not."""
-    times: dict[str, list[float]] = {"live": [], "copy": []}
+    times: dict[str, list[float]] = {"auto": [], "home": []}  # with `--files home` a part is not trapped
     with hosts(LAB, 2) as made:
-        for view in [*times] * rounds:
-            script = "env", f"OMVIEW_TMP={view}", "sh", "-c", '"$@"; :', "-", PYTHON, "-S", "-c", COMPUTES
-            words = made.words("node1", OMVIEW, "run", "--no-tty", "--name", view, "--", *script)
+        for files in [*times] * rounds:
+            script = "sh", "-c", '"$@"; :', "-", PYTHON, "-S", "-c", COMPUTES
+            words = made.words("node1", OMVIEW, "run", "--no-tty", "--name", files, "--files", files, "--", *script)
             with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as job:
                 assert job.stdout is not None
-                made.on("node1", OMVIEW, "migrate", f"{view}/{int(job.stdout.readline())}", "node2")
-                times[view].append(float(job.stdout.read()))
-    live, copy = map(min, times.values())
-    return [Number("a computing task, trapped", live / copy, 1.02, "x untrapped", f"{live:.4f} s and {copy:.4f} s")]
+                made.on("node1", OMVIEW, "migrate", f"{files}/{int(job.stdout.readline())}", "node2")
+                times[files].append(float(job.stdout.read()))
+    slowed, free = map(min, times.values())
+    return [Number("a computing task, trapped", slowed / free, 1.02, "x untrapped", f"{slowed:.4f} s and {free:.4f} s")]

@@ -148,7 +148,6 @@ def parts() -> dict[str, Part]:
         "twelve": lambda: bench_parts.twelve(asked.cpu, 60.0),
         "leaving": bench_parts.leaving,
         "short": bench_parts.short,
-        "make": lambda: bench_parts.compilers(asked.cpu),
         "trapped": bench_parts.trapped,
         "pool": lambda: bench_pools.pool(asked.cpu, 180.0),
         "task": bench_pools.task_cost,

@@ -113,7 +113,7 @@ def nfs(first: Machine, second: Machine) -> None:
     assert not (said := bea.say(f"run -- sh -c '{keys} 2>/dev/null; true'")), said
     said = bea.tries("doctor")[1]
     shared = said.partition("m2: ")[2].partition("\n")[0].partition("; not ")[0]
-    assert [place in shared for place in ("/nfs/home", "/srv/own", "/srv/home")] == [True, True, False], said
+    assert [place in shared for place in ("/nfs/home", "/srv/own", "/srv/home")] == [True, False, False], said
 
 
 def unserved(first: Machine, second: Machine) -> None:
@@ -204,7 +204,7 @@ def unlinked(first: Machine, second: Machine) -> None:
         if way == "adoption":
             moving = first.run(f"cd {bea.place}; setsid {command} </dev/null &>/dev/null & echo $!", "bea").strip()
         else:
-            bea.say(f"run --detach --name {bea.name} -- env OMVIEW_TMP=live {command}")
+            bea.say(f"run --detach --name {bea.name} -- {command}")
             child = bea.hear("ready").split()[-1]
             moving = f"{bea.name}/{child}" if way == "part" else bea.name
         _moves_with_deleted_files(bea, moving)

@@ -20,6 +20,7 @@ from omcore.checkpoints.recovery.slow_requests import ASK_S, ask_long, refusing_
 from omcore.common import faults, file_server
 from omcore.common.text import clean
 from omcore.errors import FILES_CHANGED, ImageRefused, OmError, PeerUnreachable, Refused, UsageError
+from omcore.files.places.table import TEMPORARY
 from omcore.handoff import inputs
 from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.home.doubts import TWICE, lasting
@@ -306,7 +307,8 @@ class Restarter:
             return dict.fromkeys(nodes)
         owner, account = files.owner(job.home)
         mover = Mover(unpack(manifest.needs, Needs), owner, account, meta.cwd, away=manifest.disk != context.me)
-        work = await asyncio.to_thread(work_of, mover._replace(own_outputs=meta.own_outputs))
+        kept = tuple(place for place in TEMPORARY if place not in manifest.apart)
+        work = await asyncio.to_thread(work_of, mover._replace(kept=kept, own_outputs=meta.own_outputs))
         first: dict[NodeId, PlaceTable | None] = {}
         last: dict[NodeId, PlaceTable | None] = {}
         for node in nodes:

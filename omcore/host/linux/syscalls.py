@@ -256,6 +256,21 @@ def pass_on(*capabilities: int) -> None:
         checked(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, cap), "ambient capability")
 
 
+class WithoutCapabilities:
+    """Within this block the thread has only its user's rights, as a job has."""
+
+    def __enter__(self) -> None:
+        self._header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
+        self._usual = ctypes.create_string_buffer(24)
+        checked(libc.capget(self._header, self._usual), "capget")
+        words = list(struct.unpack("6I", self._usual.raw))
+        words[0] = words[3] = 0  # the two halves of the effective set
+        checked(libc.capset(self._header, struct.pack("6I", *words)), "capset")
+
+    def __exit__(self, *_: object) -> None:
+        checked(libc.capset(self._header, self._usual), "capset")
+
+
 def become_subreaper() -> None:
     """Make orphaned descendants become children of this process instead of PID 1."""
     make_calls([BECOME_SUBREAPER])

@@ -153,8 +153,7 @@ def fuse_lines() -> Lines:
     if fuse.may_mount():
         yield _ok("/dev/fuse", "guests can use their home's files here, and workers of a pool can come and leave")
     else:
-        text = "missing or closed: this node takes only jobs that work on a disk which it shares with their home; "
-        text += "balancing spreads a job only with OMVIEW_TMP=copy, and never a pool"
+        text = "missing or closed: by default this node takes no job of another, and balancing spreads none of its own"
         yield _warn("/dev/fuse", text, "as root: modprobe fuse; chmod 666 /dev/fuse")
 
 

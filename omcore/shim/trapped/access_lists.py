@@ -19,7 +19,7 @@ from collections.abc import Callable
 from omcore.capture import pod_processes
 from omcore.capture.nfs.network_mounts import CurrentMounts
 from omcore.capture.temp_files.file_state import ACLS
-from omcore.host.linux import file_calls, procfs, seccomp
+from omcore.host.linux import file_calls, procfs, seccomp, syscalls
 from omcore.shim.trapped.caller import Caller
 from omcore.shim.view_calls import ACL_PREFIX, MOUNT_NAME
 
@@ -56,12 +56,14 @@ def result_of(caller: Caller, leaves_alone: Callable[[str], bool] | None = None)
 
 def _open_subject(caller: Caller, leaves_alone: Callable[[str], bool] | None) -> int | None:
     if caller.name.startswith("f"):
-        path, entry = caller.file(0), f"/proc/{caller.thread}/fd/{caller.signed(0)}"
-    else:
-        path = entry = caller.resolved(caller.text(0), follows=not caller.name.startswith("l"), stops=leaves_alone)
-    if (leaves_alone and leaves_alone(path)) or (path == entry and os.path.islink(path)):
+        if leaves_alone and leaves_alone(caller.file(0)):
+            return None
+        return os.open(f"/proc/{caller.thread}/fd/{caller.signed(0)}", os.O_PATH | os.O_CLOEXEC)
+    path = caller.resolved(caller.text(0), follows=not caller.name.startswith("l"), stops=leaves_alone)
+    if (leaves_alone and leaves_alone(path)) or os.path.islink(path):
         return None
-    return os.open(entry, os.O_PATH | os.O_CLOEXEC)
+    with syscalls.WithoutCapabilities():  # a directory on the way may be closed to the job
+        return os.open(path, os.O_PATH | os.O_CLOEXEC)
 
 
 @functools.cache

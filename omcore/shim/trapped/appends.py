@@ -196,7 +196,8 @@ def _create_for(caller: Caller, path: str, flags: int, mode: int) -> bool:
     owner = int(status["Uid"].split()[-1]), int(status["Gid"].split()[-1])
     if flags & os.O_EXCL or mode & ~umask & _OWN_ACCESS != _OWN_ACCESS or owner != (os.geteuid(), os.getegid()):
         return False
-    _create(path, stat.S_IMODE(mode), umask)
+    with syscalls.WithoutCapabilities() if os.geteuid() else contextlib.nullcontext():
+        _create(path, stat.S_IMODE(mode), umask)
     return True
 
 

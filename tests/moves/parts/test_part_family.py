@@ -184,9 +184,10 @@ select.select([listener], [], [], 60)
 
 @pytest.mark.long
 @kit.needs_forwarding
-async def test_a_daemon_of_a_worker_does_not_keep_its_job(root, ash, birch):
+async def test_a_daemon_of_a_worker_does_not_keep_its_job(root, ash, birch, monkeypatch):
+    kit.parts_leave_as("live", monkeypatch)
     (root / "serve.py").write_text(SERVER)
-    said = await after_its_part(root, ash, birch, "live", f"setsid {sys.executable} serve.py >/dev/null")
+    said = await after_its_part(root, ash, birch, f"setsid {sys.executable} serve.py >/dev/null")
     assert (said[0], (root / "listens").exists()) == (b"status 7\n", True)
 
 
