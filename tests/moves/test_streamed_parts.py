@@ -29,7 +29,10 @@ if child := os.fork():
     print(numbers == list(range(len(numbers))), os.waitstatus_to_exitcode(os.wait()[1]))
     sys.exit()
 os.close(reads)
-memory, parent = os.urandom(40 << 20), os.readlink("/proc/self/ns/pid")
+def pod():  # Linux gives the number of an ended namespace to the next one
+    with open("/proc/1/stat") as first:
+        return os.readlink("/proc/self/ns/pid"), first.read().split()[21]
+memory, parent = os.urandom(40 << 20), pod()
 first = zlib.crc32(memory)
 exec(sys.argv[1])
 threading.Thread(target=time.sleep, args=[600], daemon=True).start()
@@ -37,7 +40,7 @@ print("worker", os.getpid())
 for number in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count()):
     if writes:
         os.write(writes, b"%d\\n" % number)
-    print("here" if parent == os.readlink("/proc/self/ns/pid") else "away", os.getpid())
+    print("here" if parent == pod() else "away", os.getpid())
     time.sleep(0.05)
 sys.exit(7 if zlib.crc32(memory) == first else "DAMAGED")
 """
