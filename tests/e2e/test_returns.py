@@ -463,8 +463,11 @@ def in_memory(meeting):
         ("os.lstat('/dev/shm/input').st_size", "1"),
         ("os.listdir('/dev/shm/tree')", "['in']"),
         ("os.rmdir('/dev/shm/tree/in')", "None"),
+        ("os.unlink('/dev/shm/input')", "None"),
+        ("open('/dev/shm/new', 'w').close() or os.replace('/dev/shm/new', '/dev/shm/input')", "None"),
+        ("os.rmdir('/dev/shm/tree')", "ENOTEMPTY"),
     ],
-    ids=["open", "lstat", "list", "inside"],
+    ids=["open", "lstat", "list", "inside", "unlink", "replace", "rmdir"],
 )
 def test_a_name_in_homes_memory_is_used_at_home(meeting, call, value):
     job = meeting.job()
@@ -510,6 +513,14 @@ def test_a_job_that_reads_its_copy_in_memory_again_after_a_change_at_home_fails(
     job("[os.pread(kept[0], 9, 0) for _ in range(100_000)][-1]")  # longer than a tick of the kernel's clock
     status, errors = job.end()
     assert (status, "has read its copy of /dev/shm/input" in errors) == (1, True)
+
+
+@pytest.mark.usefixtures("in_memory")
+def test_a_job_does_not_return_to_remove_a_name_in_memory_that_has_gone(meeting):
+    job = meeting.job()
+    assert job("node()") == "node2"
+    meeting.home("os.unlink('input')")
+    assert (job("os.unlink('/dev/shm/input')"), job("node()")) == ("ENOENT", "node2")
 
 
 @pytest.mark.usefixtures("in_memory")

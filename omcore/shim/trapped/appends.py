@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable
 from omcore.capture import failures, image_entries, pod_processes
 from omcore.capture.criu_fields import FileEntry
 from omcore.capture.nfs import network_mounts
-from omcore.forwarding.call_connection import HERE
 from omcore.host.linux import file_calls, procfs, seccomp, syscalls
 from omcore.protocol.home_needs import LONGEST_SUBJECT, HomeNeed
 from omcore.shim.home_root import HomeRoot
@@ -88,7 +87,7 @@ class Appends:
         if not is_appending(flags):
             return 0
         (place,) = table.ON_PATHS[caller.name][1]
-        path = _path_at(caller, place, leaves_alone, follows=not flags & os.O_NOFOLLOW)
+        path = caller.path_at(place, leaves_alone, follows=not flags & os.O_NOFOLLOW)
         need = HomeNeed("append", os.fsencode(path)[-LONGEST_SUBJECT:])
         if path.startswith("/dev/shm/"):
             return self._ask_home(caller.thread, need)
@@ -111,7 +110,7 @@ class Appends:
             return self._ask_home(caller.thread, need)
 
     def _before_change(self, caller: Caller, served: list[str], leaves_alone: Callable[[str], bool] | None) -> int:
-        paths = [_path_at(caller, place, leaves_alone, follows=False) for place in table.ON_PATHS[caller.name][1]]
+        paths = [caller.path_at(place, leaves_alone, follows=False) for place in table.ON_PATHS[caller.name][1]]
         for point in served:
             if not _is_within(point, filter(None, paths)) or _unmount(point):
                 continue
@@ -180,13 +179,6 @@ def _flags_and_mode(caller: Caller) -> tuple[int, ...]:
         return _HOW.unpack(caller.memory(caller.arguments[2], _HOW.size))
     at = _FLAGS_AT[caller.name]
     return caller.arguments[at], caller.arguments[at + 1]
-
-
-def _path_at(caller: Caller, place: table.Place, leaves_alone: Callable[[str], bool] | None, follows: bool) -> str:
-    descriptor, name = place
-    directory = "" if descriptor is None or caller.signed(descriptor) == HERE else caller.file(descriptor)
-    path = caller.resolved(caller.text(name), directory, follows=follows, stops=leaves_alone)
-    return "" if leaves_alone and leaves_alone(path) else path
 
 
 def _create_for(caller: Caller, path: str, flags: int, mode: int) -> bool:

@@ -8,7 +8,9 @@ from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.capture.tracing.detours import CALL_BYTES
+from omcore.forwarding.call_connection import HERE
 from omcore.host.linux import procfs, ptrace
+from omcore.shim.trapped.table import Place
 
 X86 = ptrace.MACHINES["x86_64"]
 _WORDS = struct.Struct(f"<{X86.size // 8}Q")
@@ -62,6 +64,13 @@ class Caller:
             return os.readlink(f"/proc/{self.thread}/fd/{self.signed(index)}")
         except OSError:
             return ""
+
+    def path_at(self, place: Place, leaves_alone: Callable[[str], bool] | None, follows: bool) -> str:
+        """Return the `resolved` path in a call's arguments; "" if it is one that the shim `leaves_alone`."""
+        descriptor, name = place
+        directory = "" if descriptor is None or self.signed(descriptor) == HERE else self.file(descriptor)
+        path = self.resolved(self.text(name), directory, follows=follows, stops=leaves_alone)
+        return "" if leaves_alone and leaves_alone(path) else path
 
     def resolved(
         self,

@@ -51,10 +51,15 @@ class HomeCalls:
 
     def rows(self) -> dict[str, seccomp.Condition]:
         """Return the calls to trap on this node."""
-        return call_filter.joined(self.rules.rows(), self.appends.rows(), access_lists.AWAY if os.geteuid() else {})
+        acls = access_lists.AWAY if os.geteuid() else {}
+        return call_filter.joined(self.rules.rows(), self.appends.rows(), self.tripwires.rows(), acls)
 
     def error_of(self, caller: Caller) -> int:
         """Like `error_for`, for a thread in front of a trapped call."""
+        for number in self.tripwires.in_the_way_of(caller, self.rules.leaves_alone):
+            if error := self.error_for(caller.thread, self.tripwires.need_of(number)):
+                return error
+            self.tripwires.remove(number)
         error = self.error_for(caller.thread, self.rules.need(caller))
         return error or self.appends.error_of(caller, self.rules.leaves_alone)
 

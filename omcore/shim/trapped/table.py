@@ -96,7 +96,7 @@ CHANGING_NAMES: dict[str, Condition] = {
     **dict.fromkeys(("unlink", "rename", "renameat", "renameat2", "link", "linkat"), ALWAYS),
     "unlinkat": [[within(2, 0, 0)]],
 }
-"""These two are for `appends.py`."""
+"""These two are for `appends.py`, and the second also for `tripwires.py`."""
 ABOUT_TRAPS: dict[str, Condition] = {
     "ptrace": ALWAYS,
     "clone": [[bits(0, _CLONE_UNTRACED)]],

@@ -7,13 +7,16 @@ one directory alone.  So each of home's names is a mount of a file or directory 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from omcore.capture.temp_files.home_search import TRIPWIRES
-from omcore.host.linux import syscalls
+from omcore.host.linux import seccomp, syscalls
 from omcore.protocol.home_needs import HomeNeed
+from omcore.shim.trapped import table
+from omcore.shim.trapped.caller import Caller
 
 _MEMORY = b"/dev/shm"
+_NOT_NOTICED = dict.fromkeys((*table.CHANGING_NAMES, "rmdir"), seccomp.ALWAYS)
 
 
 class Tripwires:
@@ -35,6 +38,21 @@ class Tripwires:
                 continue
             syscalls.mount(f"{TRIPWIRES}/{number}", os.fsdecode(path), flags=syscalls.MS_BIND)
             self._laid[number] = name
+
+    def rows(self) -> dict[str, seccomp.Condition]:
+        """Return the calls to trap: the kernel refuses these on a mount point, and does not tell the view."""
+        return _NOT_NOTICED if self._names else {}
+
+    def in_the_way_of(self, caller: Caller, leaves_alone: Callable[[str], bool] | None) -> list[int]:
+        """Return the numbers of those that a trapped call would remove, rename or link."""
+        if caller.name not in _NOT_NOTICED or not self._laid:
+            return []
+        numbers = {os.path.join(_MEMORY, name): number for number, name in self._laid.items()}
+        try:
+            paths = {caller.path_at(place, leaves_alone, follows=False) for place in table.ON_PATHS[caller.name][1]}
+        except OSError, ValueError:
+            return []  # the kernel refuses such arguments too, and names the error
+        return [numbers[path] for path in map(os.fsencode, paths) if path in numbers]
 
     def need_of(self, number: int) -> HomeNeed:
         """Return what a job needs that has touched one.  A worker can touch those of its job, and knows no name."""
