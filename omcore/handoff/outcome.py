@@ -24,7 +24,8 @@ dropped, superseded or saved to a file.  It must not run again, because it may b
 CANCELLED, REQUEUED, OUT_OF_TIME = "it was cancelled", "it was requeued", "it has reached its time limit"
 OUT_OF_TIME_STATUS = 124  # as with timeout(1)
 _INTERRUPTING = ("shutdown", "silence", "pod")
-_SHOT = (-signal.SIGKILL, 128 + signal.SIGKILL)  # the second is how a script passes it on
+_ACCIDENTS = (signal.SIGKILL, signal.SIGBUS, signal.SIGSEGV)  # a full disk or a lost mapping can cause the last two
+_SHOT = (*(-signum for signum in _ACCIDENTS), *(128 + signum for signum in _ACCIDENTS))  # as a script passes them on
 _CAUSE_WORDS = {"shutdown": "ended as {} went down", "pod": "its pod was killed"}
 _FAILING = ("memory", "write", "remains")
 

@@ -74,6 +74,8 @@ def test_no_text_decides_anything():
         (End(How.EXITED, 0), {}, "done", "ended well", False),
         (End(How.EXITED, 3), {}, "failed", "ended with status 3", False),
         (End(How.KILLED, -9), {}, "failed", "ended by SIGKILL", True),
+        (End(How.KILLED, -7), {}, "failed", "ended by SIGBUS", True),
+        (End(How.EXITED, 139), {}, "failed", "ended with status 139 (128 + SIGSEGV)", True),
         (
             End(How.EXITED, 137, text="no room", cause="memory"),
             {},
