@@ -158,6 +158,7 @@ class JobManager:
         saver = FileSaver(jobs, self.preflight, self.migrator, restorer)
         self.saved = SavedJobs(jobs, self.job_settings, saver, restorer)
         self.suspensions = Suspensions(jobs, saver, restorer, self.migrator, place, self.recovery.protect)
+        self._time_limits = time_limits.TimeLimits(jobs)
         self.memory_guard = MemoryGuard(jobs, self.suspensions)
         self.queue = Queue(
             jobs, self.job_settings, self.starting, self.suspensions, self.migrator, self.home_files.disks
@@ -321,7 +322,7 @@ class JobManager:
             lambda: self.recovery.tick(now),
             lambda: self.memory_guard.tick(now),
             lambda: self.queue.tick(now),
-            lambda: time_limits.tick(self.jobs),
+            self._time_limits.tick,
             lambda: self.reservations.tick(now),
             lambda: self.evictions.tick(now),
             self._ends.tick,

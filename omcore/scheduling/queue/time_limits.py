@@ -19,17 +19,31 @@ from omcore.protocol.frames import ALONE, ONLY_OTHERS, STEPS
 from omcore.types import replace
 from omcore.types.queue import GRACE_S, Whom
 
+LONGEST_TICK_S = 10.0
+"""After a longer pause the home has slept, and with it every job that runs there or uses its files."""
 LAST_CHECKPOINT_S = 300.0
 """The longest that SIGTERM waits for a job's last checkpoint, from which `omview restore` can go on."""
 
 
-def tick(jobs: Jobs) -> None:
-    """Advance the clocks, and send the signals that are due; called once a second."""
-    for home in [home for home in jobs.homes.values() if home.meta.clock or home.meta.ending]:
-        if home.meta.ending:
-            _finish(jobs, home, home.meta.ending)
-        if home.meta.clock:
-            _count(jobs, home, home.meta.clock)
+class TimeLimits:
+    """The clocks of one home's jobs."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._ticked_at = time.time()
+
+    def tick(self) -> None:
+        """Advance the clocks, and send the signals that are due; called once a second."""
+        before, self._ticked_at = self._ticked_at, time.time()
+        has_slept = self._ticked_at - before > LONGEST_TICK_S
+        for home in [home for home in self._jobs.homes.values() if home.meta.clock or home.meta.ending]:
+            if home.meta.ending:
+                _finish(self._jobs, home, home.meta.ending)
+            if has_slept and (clock := home.meta.clock) and clock.since:
+                clock = replace(clock, ran_s=clock.ran_s_at(before), since=self._ticked_at)
+                home.write_down(replace(home.meta, clock=clock))
+            if home.meta.clock:
+                _count(self._jobs, home, home.meta.clock)
 
 
 def terminate(jobs: Jobs, home: HomeJob, why: Why) -> None:

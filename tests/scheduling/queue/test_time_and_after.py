@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -106,6 +107,16 @@ async def test_the_clock_stands_while_a_job_is_stopped_frozen_or_suspended(ash, 
     assert 0 < ran_s(ash, job) == before
     await ash.client.resume(Resume(job))
     await until(lambda: ran_s(ash, job) > before)
+
+
+async def test_the_night_in_which_its_home_sleeps_does_not_count(ash, monkeypatch):
+    job = await runs(ash, await queue(ash, "long", time=TimeLimit(500)))
+    home = ash.node.jobs.homes[job]
+    await until(lambda: home.meta.clock.since)
+    morning = SimpleNamespace(time=lambda: time.time() + 8 * 3600)
+    monkeypatch.setattr("omcore.scheduling.queue.time_limits.time", morning)
+    await until(lambda: home.meta.ending or home.meta.clock.since > time.time())
+    assert (home.meta.ending, home.meta.clock.ran_s_at(morning.time()) < 100) == (None, True)
 
 
 async def test_a_chain_waits_through_a_reboot_and_is_cancelled_by_a_failure(ash, work):
