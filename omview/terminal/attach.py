@@ -139,7 +139,8 @@ class Attachment:
             self._redirected.begin(spec.redirections)
         if warning:  # only now is it known whether the job would write over it
             self._say(warning, routine=True)
-        return await self._live(client, requests.Run(spec, first_end=self._rest is not None))
+        request = requests.Run(spec, first_end=self._rest is not None, dies_with_caller=self._own)
+        return await self._live(client, request)
 
     def keep_out_of(self, outputs: GivenOutputs) -> None:
         """Take note of the caller's outputs that a resumed job has itself."""
@@ -153,7 +154,8 @@ class Attachment:
         `skipped`: the caller has called `skip_input` already.  `new_input`: our input is only the rest.
         """
         self._input.skipped, self._input.held = skipped, not (skipped or new_input)
-        return await self._live(client, replace(request, first_end=self._rest is not None))
+        request = replace(request, first_end=self._rest is not None, dies_with_caller=self._own)
+        return await self._live(client, request)
 
     async def _live(self, client: SocketClient, request: requests.Run | requests.Attach) -> int:
         bulk.keep_heap()
@@ -213,7 +215,7 @@ class Attachment:
                 offsets = (self._received["out"], self._received["err"], self._received["tty"])
                 rows, cols = window_size(self._caller.screen or 0)
                 again = requests.Attach(self._job, offsets, rows, cols, first_end=self._rest is not None)
-                return client, client.attach(again)
+                return client, client.attach(replace(again, dies_with_caller=self._own))
             if waited > 3 and not self._may_leave:
                 self._may_leave = True
                 self._say("the engine is gone; the job keeps running. Waiting for an engine (omview serve --daemon).")

@@ -47,6 +47,18 @@ def test_run_returns_with_the_first_status_and_the_rest_moves_and_keeps_its_outp
     assert cluster.omview("node1", "wait", "lasts").returncode == 3
 
 
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_a_job_is_killed_with_its_command(cluster, place, node):
+    caller = f"""import subprocess
+command = ["omview", "run", "--name", "shot-{node}", "--on", "{node}", "--", "sh", "-c", "echo ready; {GATE}"]
+with subprocess.Popen(command, stdout=subprocess.PIPE) as job:
+    job.stdout.readline()
+    job.kill()
+"""
+    assert cluster.on("node1", "env", "-C", str(place), sys.executable, "-c", caller).returncode == 0
+    assert cluster.omview("node1", "wait", f"shot-{node}").returncode == 128 + signal.SIGKILL
+
+
 def test_the_next_stage_finds_the_whole_archive(cluster, place):
     assert run(cluster, place, "packs", f"({GATE}; seq 50000) | gzip >frames.gz &", "-d").wait(60) == 0
     assert run(cluster, place, "counts", "zcat frames.gz | wc -l >count", "-d", "--after", "packs").wait(60) == 0

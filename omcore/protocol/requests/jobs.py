@@ -15,6 +15,7 @@ class Run(msgspec.Struct, frozen=True):
     names_files: ClassVar[bool] = True
     spec: RunSpec
     first_end: bool = False  # also send `FirstEnded`
+    dies_with_caller: bool = False  # kill the job if the calling process is killed
 
 
 class AskLife(msgspec.Struct, frozen=True):
