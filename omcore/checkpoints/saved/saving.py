@@ -24,7 +24,7 @@ from omcore.checkpoints.recovery.saving import disk_s, lasting_needs
 from omcore.checkpoints.saved import file_format, libraries, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
-from omcore.checkpoints.saved.marks import logs_of, mark_of, prune_logs, remove_earlier
+from omcore.checkpoints.saved.marks import logs_of, mark_of, prune_logs, remove_earlier, resumed
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import FileRestorer
 from omcore.common.paths import host_tag, is_tmpfs
@@ -54,7 +54,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import Examine, Examined
 from omcore.shim.protocol import Scratch
-from omcore.types import PACE, SAVED_STATUS, SavedView, replace
+from omcore.types import PACE, SAVED_STATUS, JobId, SavedView, replace
 
 _ADD_YES = "To accept that, add: --yes"
 
@@ -88,7 +88,7 @@ class FileSaver:
         """Save a job to a file; on `OmError` the job keeps running, and an existing file is unchanged."""
         home = order.home
         with workspace.failing_as(order.failure, order.path):
-            await asyncio.to_thread(_check_target, order.path)
+            await asyncio.to_thread(_check_target, order.path, home.id)
             try:
                 async with (gathering := Gathering(self._jobs, self._migrator, order)).at_home():
                     if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
@@ -206,7 +206,7 @@ class FileSaver:
                 await self._make_lasting(order.home)
             if not request.keep_running:
                 _check_frozen(pieces)
-            size = await asyncio.to_thread(_commit, whole, order.path, label.key)
+            size = await asyncio.to_thread(_commit, whole, order.path, label)
             await asyncio.to_thread(prune_logs, order.path, keep_newest=request.keep_running)
             if not request.keep_running:
                 frozen.pop_all()
@@ -358,10 +358,15 @@ def _check_alone(files: open_files.Found, images: Path, count: int) -> None:
         raise CheckpointFailed(f"another program writes to {clean(path, 200)} too")
 
 
-def _check_target(path: Path) -> None:
+def _check_target(path: Path, job: JobId) -> None:
     os.stat(path.parent)
     if path.exists() and not (path.is_file() and (not path.stat().st_size or file_format.is_saved_job(path))):
         raise Refused(f"{clean(str(path), 300)} exists, and is not a saved job.", "Name another file.")
+    if path.exists() and path.stat().st_size:
+        with contextlib.closing(file_format.SavedFile(path)) as old:
+            if old.label.job != job and not resumed(old):
+                text = f"{clean(str(path), 300)} holds another job, which was never resumed."
+                raise Refused(text, "Name another file, or delete that one.")
 
 
 def _finish_images(files: open_files.Found, images: Path, count: int) -> None:
@@ -372,12 +377,13 @@ def _finish_images(files: open_files.Found, images: Path, count: int) -> None:
             network_paths.forget_inodes(fd)
 
 
-def _commit(whole: Path, path: Path, key: bytes) -> int:
+def _commit(whole: Path, path: Path, label: Label) -> int:
     size = whole.stat().st_size
+    _check_target(path, label.job)  # another save may have taken the name meanwhile
     whole.replace(path)
     with contextlib.suppress(OSError):  # a stale mark is harmless, because it holds the key of the old save
         if mark_of(path).exists():
-            remove_earlier(path, key)
+            remove_earlier(path, label.key)
     sync_path(path.parent)
     return size
 

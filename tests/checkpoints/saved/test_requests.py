@@ -107,6 +107,18 @@ async def test_the_engine_for_all_users_opens_no_saved_job(scene):
     assert "The engine for all users cannot" in await refusal(resume(scene, scene.ash))
 
 
+async def test_a_save_does_not_replace_the_only_copy_of_another_job(scene):
+    await scene.start()
+    await save(scene)
+    first = path_of(scene).read_bytes()
+    await scene.start()
+    assert "holds another job, which was never resumed" in await refusal(save(scene))
+    assert path_of(scene).read_bytes() == first
+    await resume(scene)
+    await save(scene)
+    assert path_of(scene).read_bytes() != first
+
+
 async def test_a_save_replaces_only_another_save(scene):
     await scene.start()
     await save(scene)
