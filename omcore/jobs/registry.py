@@ -184,23 +184,23 @@ class Jobs(JobContext):
         """Return the name of the locked job that forbids moving this one: itself, or one of which it is a part."""
         return next((one.meta.name for one in self.ancestry(home) if one.meta.locked), None)
 
-    def is_taken(self, name: str) -> bool:
-        """Return whether a running or queued job of this home has this name."""
-        return name in self._running_names() or self._is_queued_name(name)
+    def is_taken(self, name: str, uid: int) -> bool:
+        """Return whether a user has a running or queued job of this name at this home."""
+        return name in self._running_names(uid) or self._is_queued_name(name, uid)
 
-    def _running_names(self) -> set[str]:
-        return {job.meta.name for job in self.homes.values() if not job.ended.is_set()}
+    def _running_names(self, uid: int) -> set[str]:
+        return {job.meta.name for job in self.homes.values() if job.meta.uid == uid and not job.ended.is_set()}
 
-    def _is_queued_name(self, name: str) -> bool:
-        return any(not entry.ended for entry in self.queued.named(name))
+    def _is_queued_name(self, name: str, uid: int) -> bool:
+        return any(entry.uid == uid and not entry.ended for entry in self.queued.named(name))
 
-    def free_name(self, program: str) -> str:
-        """Return a job name derived from the program that is unused at this home."""
-        wanted, running = name_of(program), self._running_names()
+    def free_name(self, program: str, uid: int) -> str:
+        """Return a job name derived from the program that a user does not use at this home."""
+        wanted, running = name_of(program), self._running_names(uid)
         self._suffix = max(self._suffix, FEW_SUFFIXES) if len(self.queued) >= FEW_SUFFIXES else FEW_SUFFIXES
         for suffix in chain(range(1, FEW_SUFFIXES), count(self._suffix)):
             name = f"{wanted}-{suffix}" if suffix > 1 else wanted
-            if name not in running and not self._is_queued_name(name):
+            if name not in running and not self._is_queued_name(name, uid):
                 break
         self._suffix = max(self._suffix, suffix)
         return name

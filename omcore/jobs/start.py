@@ -205,7 +205,7 @@ class JobStarter:
         granted = await self._choose(spec, self.owner(actor), checked.wishes, avoided)
         try:
             async with self._with_address(checked.network) as network:
-                spec = replace(spec, name=self.name(spec))
+                spec = replace(spec, name=self.name(spec, self.owner(actor).uid))
                 return await self._run(spec, actor, checked._replace(network=network), granted)
         except OmError:
             if spec.queue and granted.node in self._context.cluster.infos:
@@ -395,12 +395,12 @@ class JobStarter:
                     return
         raise Refused("All addresses set aside for jobs are taken.", "Widen job_addresses in config.toml.")
 
-    def name(self, spec: RunSpec) -> str:
-        """Return the name for a new job or list; raises `UsageError`."""
+    def name(self, spec: RunSpec, uid: int) -> str:
+        """Return the name for a user's new job or list; raises `UsageError`."""
         if not spec.name:
-            return self._jobs.free_name(spec.command[0])
+            return self._jobs.free_name(spec.command[0], uid)
         wanted = checked_name(spec.name)
-        if self._jobs.is_taken(wanted):
+        if self._jobs.is_taken(wanted, uid):
             raise UsageError(f"A job called {wanted} runs already.", "Choose another --name.")
         return wanted
 

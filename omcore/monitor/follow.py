@@ -90,7 +90,7 @@ class Follow:
 def shown(view: ClusterView, sight: Sight) -> ClusterView:
     """Return the part of the cluster view that a user may see."""
     if sight.whole:
-        return view
+        return replace(view, jobs=sight.jobs(view.jobs)) if sight.user else view
     return replace(
         view,
         nodes=tuple(replace(one, gauges=gauges_seen(sight.eye, one.gauges)) if one.me else one for one in view.nodes),

@@ -45,8 +45,8 @@ class Sight(msgspec.Struct, frozen=True):
         return eye_of(self.user, self.hides, self.names)
 
     def jobs(self, jobs: Iterable[JobView]) -> tuple[JobView, ...]:
-        """Return the jobs without the details that the user may not see."""
-        return tuple(jobs) if self.whole else jobs_seen(jobs, self.user, self.hides)
+        """Return the jobs without the details that the user may not see.  /proc shows no queued or ended command."""
+        return tuple(jobs) if self.whole and not self.user else jobs_seen(jobs, self.user, self.hides)
 
     def moves(self, moves: Iterable[MoveView]) -> tuple[MoveView, ...]:
         """Return the moves without the errors and hints that the user may not see."""

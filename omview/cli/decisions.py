@@ -293,6 +293,7 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
             raise
         return view, found, found.moves[0].name, ""
     found = await client.decisions(job=job.id, age_s=age_s)
+    view = replace(view, jobs=tuple(one for one in view.jobs if one.user == job.user or one.name != job.name))
     return view, found, job.name, _note(job)
 
 

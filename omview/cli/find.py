@@ -26,10 +26,11 @@ def find_job(view: ClusterView, word: str) -> JobView:
     Of several jobs with that name, it is the one that runs, or else the newest. Raises UsageError with a suggestion.
     """
     jobs = sorted(view.jobs, key=lambda job: job.state is JobState.ENDED)
+    by_name = known_by_name(view, word)
     for fits in (
         [job for job in jobs if job.id == word],
-        [job for job in jobs if job.name == word],
-        [job for job in jobs if word and title(job) == word],
+        [job for job in by_name if job.name == word],
+        [job for job in by_name if word and title(job) == word],
         [job for job in jobs if job.adopted_pid and (str(job.adopted_pid), job.home) == (word, view.number)],
         [job for job in jobs if len(word) >= SHORTEST_PREFIX and job.id.startswith(word.lower())],
     ):
@@ -50,15 +51,27 @@ def find_job(view: ClusterView, word: str) -> JobView:
         raise UsageError(f"{word!a} is a workflow, and not one job.", f"Name one of its steps. To list them: {steps}")
     if any(node.name == word for node in view.nodes):
         raise UsageError(f"There is no job {word!a}.", f"{word} is a node. To list its jobs: omview jobs node={word}")
-    names = [job.name for job in jobs if job.name]
+    if other := next((job for job in jobs if job.name == word), None):
+        raise UsageError(f"You have no job {word!a}.", f"That of {other.user} has the id {other.id[:SHORT_ID]}.")
+    names = [job.name for job in by_name if job.name]
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
+
+
+def known_by_name(view: ClusterView, word: str) -> list[JobView]:
+    """Return the jobs that a name may mean: the user's own.  Root may name another's, if it has none so called."""
+    if view.engine != "system":  # all jobs are the user's, whose account may have another name on another node
+        return list(view.jobs)
+    own = [job for job in view.jobs if job.user in ("", user_name(os.getuid()))]
+    return list(view.jobs) if os.getuid() == 0 and all(job.name != word for job in own) else own
 
 
 def find_workflow(view: ClusterView, word: str) -> Folded | None:
     """Return the workflow whose row has this name or id, unless a job has that name, as the one that submits does."""
-    if any(word in (job.name, job.id) for job in view.jobs):
+    by_name = known_by_name(view, word)
+    if any(word in (job.name, job.id) for job in by_name):
         return None
-    fits = [one for key, one in workflows(view.jobs).items() if word in (one.row.name, key, key[:SHORT_ID])]
+    fits = [one for one in workflows(tuple(by_name)).values() if word == one.row.name]
+    fits = fits or [one for key, one in workflows(view.jobs).items() if word in (key, key[:SHORT_ID])]
     fits = [one for one in fits if not has_ended(one.row)] or sorted(fits, key=lambda one: one.row.ended_at)[-1:]
     if len(fits) > 1:
         ids = ", ".join(one.row.id[:SHORT_ID] for one in fits[:6])
@@ -94,7 +107,8 @@ def _newest(ended: list[JobView]) -> list[JobView]:
 
 def is_known(view: ClusterView, word: str) -> bool:
     """Return True if `word` is the whole name or id of a job in the view, or names a task or a process."""
-    return "/" in word or any(word in (job.name, job.id) for job in view.jobs) or _task(view, word) is not None
+    is_name = any(job.name == word for job in known_by_name(view, word))
+    return "/" in word or is_name or any(job.id == word for job in view.jobs) or _task(view, word) is not None
 
 
 def find_task(view: ClusterView, word: str) -> tuple[JobView, int | None]:
@@ -110,7 +124,7 @@ def find_tasks(view: ClusterView, words: Iterable[str]) -> list[tuple[JobView, i
 
 def _task(view: ClusterView, word: str) -> tuple[JobView, int] | None:
     name, _, number = word.rpartition(".")
-    if not (number.isdecimal() and len(number) < 8) or any(job.name == word for job in view.jobs):
+    if not (number.isdecimal() and len(number) < 8) or any(job.name == word for job in known_by_name(view, word)):
         return None
     lists = tuple(
         job for job in view.jobs if job.queue and job.queue.is_list and name in (job.name, job.id, job.id[:SHORT_ID])

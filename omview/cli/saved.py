@@ -21,7 +21,7 @@ from omcore.host.linux import procfs
 from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
 from omcore.types import ClusterView, JobView, MoveChoice, SavedView, replace
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import SHORT_ID, SHORTEST_PREFIX, find_job, node_name
+from omview.cli.find import SHORT_ID, SHORTEST_PREFIX, find_job, known_by_name, node_name
 from omview.cli.losses import asking, yes_option
 from omview.cli.move_arguments import checks_for, is_process
 from omview.terminal.attach import Attachment
@@ -59,7 +59,9 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
     """Save JOB in FILE, and end it.  `omview resume FILE` resumes it later, here or on another machine.
 
     FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job keeps running and an
-    older FILE stays intact. JOB may be a PID of this machine, which is adopted first.
+    older FILE stays intact. A FILE with another job is replaced only if that was resumed.
+
+    JOB may be a PID of this machine, which is adopted first.
     """
     path = os.path.abspath(file)
 
@@ -201,7 +203,7 @@ async def _job_meant(client: SocketClient, word: str, path: str) -> JobView | No
             return find_job(view, word)
         except UsageError as error:
             raise UsageError(error.text.replace("no job", "no file or job"), error.hint) from None
-    if not (named := [job for job in view.jobs if job.name == word]):
+    if not (named := [job for job in known_by_name(view, word) if job.name == word]):
         return None
     if not any(job.suspended for job in named):
         with contextlib.suppress(OmError):

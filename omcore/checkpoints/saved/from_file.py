@@ -126,11 +126,11 @@ class SavedJobs:
         about = replace(checked_about(unpack(label.about, About)), noted=label.saved_at)
         meta = meta_of(job, about, checked(unpack(label.ties, NetworkOptions)), self._settings)
         meta = replace(meta, output=label.output, errors=label.errors)
-        return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes)
+        return replace(meta, name=jobs.free_name(meta.name, meta.uid), began=label.output_bytes)
 
     async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, request: ResumeFile) -> None:
         jobs, label = self._jobs, unpacked.saved.label
-        meta = replace(meta, name=jobs.free_name(meta.name))  # another job may have taken it meanwhile
+        meta = replace(meta, name=jobs.free_name(meta.name, meta.uid))  # another job may have taken it meanwhile
         jobs.homes_store.save(meta)
         home = jobs.new_home(meta, self._context.me, token)
         ends = request.detach and not request.keep_input

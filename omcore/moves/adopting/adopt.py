@@ -353,7 +353,7 @@ class Adoptions:
         age_s = max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - surroundings.start / TICKS_PER_S)
         return Meta(
             id=job,
-            name=self._jobs.free_name(surroundings.command[0] or surroundings.name),
+            name=self._jobs.free_name(surroundings.command[0] or surroundings.name, uid),
             command=shown_command(surroundings.command),
             user=user_name(uid),
             uid=uid,

@@ -186,7 +186,7 @@ class ParkedImages:
         record, file = first_record(job, me, token), old.parking_place(parked)
         async with contextlib.AsyncExitStack() as undo:
             undo.callback(jobs.homes_store.forget, job)
-            name = jobs.free_name(old.meta.name)
+            name = jobs.free_name(old.meta.name, old.meta.uid)
             meta = replace(old.meta, id=job, name=name, ended=0.0, cut=0.0, vault=parked_of(old))
             jobs.homes_store.save(meta, sync=True)
             copy = jobs.new_copy(job, undo)

@@ -175,7 +175,7 @@ def _held(entry: StoredQueueEntry) -> str:
 
 
 def _check_name(shared: QueueServices, entry: StoredQueueEntry) -> None:
-    if entry.ended and shared.jobs.is_taken(entry.name):
+    if entry.ended and shared.jobs.is_taken(entry.name, entry.uid):
         raise UsageError(f"Another job is called {entry.name} now.", "Try again when that one has ended.")
 
 
