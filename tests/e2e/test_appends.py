@@ -100,7 +100,7 @@ def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shar
         assert f"another program has changed /tmp/{name}" in refusal
     done = typed(f"touch {gates}.end; omview wait {name}")
     assert done.returncode == 1
-    assert f"task 1: /tmp/{name} was changed both" in " ".join(done.stderr.split())
+    assert f"task 1: /tmp/{name} was written both" in " ".join(done.stderr.split())
     kept = f"$(dirname /var/tmp/omview-kept-*/tmp/{name})"
     assert typed(f"cat /tmp/{name} {kept}/{name}; rm -r $(dirname {kept})").stdout == "home\ntask\n"
 

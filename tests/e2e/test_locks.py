@@ -60,7 +60,7 @@ def test_a_job_fails_whose_lock_file_home_has_made_too(cluster):
     finish(job)
     answer = cluster.omview("node1", "wait", "twice")
     cluster.on("node1", "rm", "/tmp/new.lock")
-    assert (answer.returncode, "that lock kept nobody out" in " ".join(answer.stderr.split())) == (1, True)
+    assert (answer.returncode, "/tmp/new.lock was written both" in " ".join(answer.stderr.split())) == (1, True)
 
 
 @pytest.mark.long

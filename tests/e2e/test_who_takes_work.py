@@ -67,7 +67,8 @@ def test_the_queue_passes_by_a_node_that_cannot_have_the_files_and_says_so(say, 
     assert say("cat out-*") == " ".join(["node2"] * 8)
     assert "node3 is passed by" in say("echo true | omview run --each -")
     assert "No node that it may use can take it" in say("! omview run -d -q --on node3 -- true")
-    assert say("omview run -q --on node3 -- uname -n", where=whole.shared) == "node3"
+    assert "a job may use the /tmp of node1" in say("! omview run -d -q --on node3 -- true", where=whole.shared)
+    assert say("omview run -q --on node3 --files check -- uname -n", where=whole.shared) == "node3"
 
 
 @pytest.mark.long
