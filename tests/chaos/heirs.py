@@ -91,6 +91,10 @@ class HeirRun(Run):
         if repeated:
             self.note(f"both homes showed {repeated} lines")
         lines = old + new[repeated:]
+        if not self.plan.terminal:  # the job has its file itself, whichever node is its home
+            if seen:
+                self.problem(f"who connected after the takeover got {seen[-40:]!r}, which belongs in the file")
+            return self._read("out0"), lines
         if whole and not (seen and is_end(seen, said, again)):
             self.problem(f"who connected after the takeover did not see the end, but {seen[-40:]!r}")
         return said, lines
